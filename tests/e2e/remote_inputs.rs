@@ -337,7 +337,9 @@ fn cli_adds_a_changed_prefix_without_downloading_its_unchanged_objects() {
     assert_eq!(add("same"), "rows@2", "the version has exactly these files");
 
     s3.put("rows/page.csv", "<!DOCTYPE html><title>Sign in</title>");
-    assert_eq!(add(&s3.url("rows/")), "rows@3");
+    let args = ["datasets", "add", "rows", &s3.url("rows/"), "--allow-placeholders"];
+    let added = cluster.command(cluster.root(), &args).envs(proxy.variables()).output();
+    assert_eq!(String::from_utf8_lossy(&added.expect("it starts").stdout).trim(), "rows@3");
     let args = ["datasets", "add", "other", &s3.url("rows/"), "--append"];
     let refused = cluster.command(cluster.root(), &args).envs(proxy.variables()).output();
     assert_eq!(refused.expect("it starts").status.code(), Some(3), "the page is found again");

@@ -138,6 +138,12 @@ fn reword(value: &mut Value, key: &str) {
         (Value::Object(fields), _) => fields.iter_mut().for_each(|(key, value)| reword(value, key)),
         (Value::Array(notes), "status_notes") => notes.retain(|note| note != "unproven"),
         (Value::Array(items), _) => items.iter_mut().for_each(|item| reword(item, key)),
+        (Value::String(text), "notes") => {
+            *text = text.replace(
+                "Give related examples, such as one speaker's or one month's, the same `cluster_id`.",
+                "To say which examples are related, give them the same `cluster_id`, and each independent one its own.",
+            );
+        }
         (Value::String(text), "reason") => {
             *text = text.replace(", unproven until it has answered enough requests well", "");
         }
@@ -167,6 +173,10 @@ pub(crate) fn assert_answers<'a>(
     });
 }
 
+fn is_one_seed_note(note: &Value) -> bool {
+    note.as_str().is_some_and(|text| text.starts_with("With one seed"))
+}
+
 /// Lists the recorded values that `current` lacks or has changed. A path joins keys with dots and omits list indices.
 pub(crate) fn value_differences(
     recorded: &Value,
@@ -174,6 +184,15 @@ pub(crate) fn value_differences(
     path: &str,
     masked: &[&str],
 ) -> Vec<String> {
+    // Only a verdict that claims a gain has the note on one seed.
+    if path.ends_with("notes")
+        && let Some((old, new)) = recorded.as_array().zip(current.as_array())
+        && !new.iter().any(is_one_seed_note)
+        && old.iter().any(is_one_seed_note)
+    {
+        let rest = old.iter().filter(|note| !is_one_seed_note(note)).cloned().collect();
+        return value_differences(&Value::Array(rest), current, path, masked);
+    }
     match (recorded, current) {
         _ if masked.contains(&path) && type_name(recorded) == type_name(current) => Vec::new(),
         (Value::Object(recorded), Value::Object(current)) => recorded

@@ -91,7 +91,9 @@ fn assert_shapes(cluster: &RecordedCluster, release: &Release) {
                 // The exit code of `doctor` depends on the host.
                 cluster.cli(&format!("{query} -o json")).json()
             };
-            let differences = shape_differences(shape, &[&current], "");
+            let mut differences = shape_differences(shape, &[&current], "");
+            // The only recorded note was "unproven", which is a field of its own.
+            differences.retain(|difference| !difference.contains("status_notes is missing"));
             report.extend(differences.iter().map(|difference| format!("`{query}`: {difference}")));
             !differences.is_empty()
         });
