@@ -12,6 +12,7 @@ use runyard_pipeline::{
 use runyard_state::State;
 use runyard_state::entity::promoted_alias;
 use runyard_types::ProjectName;
+use tonic::Status;
 
 /// Returns the warnings about `pipeline`. `may_promote` is false if its run will release nothing.
 pub(super) fn late_failure_warnings(
@@ -46,20 +47,21 @@ pub(super) fn late_failure_warnings(
 }
 
 /// Refuses a gate of `pipeline` that would skip its margins although its model is not the first. `whole` also
-/// has the stages that the run leaves out.
+/// has the stages that the run leaves out. The file counts as invalid, so that a trigger reports it instead of retrying.
 pub(super) fn check_baselines(
     state: &State,
     project: &ProjectName,
     (pipeline, whole): (&Pipeline, &Pipeline),
     may_promote: bool,
-) -> Result<(), String> {
+) -> Result<(), Status> {
     let submission = Submission { state, project, pipeline, may_promote };
     for stage in pipeline.user_stages() {
         if let StageKind::Gate(gate) = &stage.kind
             && gate.against.as_ref().is_some_and(|it| submission.is_missing(stage, &it.model))
         {
-            check_first_model(state, project, whole, gate)
-                .map_err(|reason| format!("stage {}: {reason}", stage.name))?;
+            check_first_model(state, project, whole, gate).map_err(|reason| {
+                Status::invalid_argument(format!("stage {}: {reason}", stage.name))
+            })?;
         }
     }
     Ok(())
@@ -248,6 +250,7 @@ mod tests {
                 (&pipeline, &pipeline),
                 true,
             )
+            .map_err(|status| (status.code(), status.message().to_owned()))
         };
         let right = format!(
             "  gate: {{ gate: {{ results: eval, {MARGIN}, against: m@live, {PROMOTE} }} }}\n"
@@ -263,7 +266,8 @@ mod tests {
         set_alias(&mut env);
         assert_eq!(check(&env, &right), Ok(()));
         for gates in [&misspelled, &second] {
-            let reason = check(&env, gates).expect_err("refused");
+            let (code, reason) = check(&env, gates).expect_err("refused");
+            assert_eq!(code, tonic::Code::InvalidArgument, "a trigger retries any other code");
             assert!(
                 reason.contains("m@life does not exist, so the model would replace"),
                 "{reason}"

@@ -403,8 +403,7 @@ pub(crate) fn validate_except_secrets(
     warnings.extend(check_placement(&view.state, &project, &pipeline, request.strict)?);
     warnings.extend(oversized_input_warnings(ctx, &project, &pipeline, &pinned, &files));
     warnings.extend(stalled_labels::warning(&view.state, &project, &pipeline, &pinned));
-    check_baselines(&view.state, &project, (&pipeline, &full_pipeline), no_promote.is_none())
-        .map_err(Status::failed_precondition)?;
+    check_baselines(&view.state, &project, (&pipeline, &full_pipeline), no_promote.is_none())?;
     warnings.extend(late_failure_warnings(&view.state, &project, &pipeline, no_promote.is_none()));
 
     let code_files = match (code_root, blobs) {
