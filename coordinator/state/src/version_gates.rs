@@ -637,13 +637,8 @@ impl State {
         self.version >= V9
     }
 
-    /// Returns whether a gate can block the verdicts in which only margins of 0 are undecided.
-    pub fn version_blocks_undecided_gains(&self) -> bool {
-        self.version >= V9
-    }
-
-    /// Returns whether a stage can have `needs_single_run`.
-    pub fn version_refuses_ambiguous_scores(&self) -> bool {
+    /// Returns whether a stage can have `needs_single_run`, and a gate `blocks_undecided_gain`.
+    pub fn version_has_strict_defaults(&self) -> bool {
         self.version >= V9
     }
 

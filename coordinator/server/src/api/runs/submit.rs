@@ -329,17 +329,11 @@ pub(crate) fn validate_except_secrets(
         concurrency.if_running = IfRunning::Queue;
     }
     let shell = request.shell.as_ref();
-    // A file without new keys must run before `cluster finalize`.
-    if !view.state.version_refuses_ambiguous_scores() {
-        pipeline.stages.iter_mut().for_each(|stage| stage.needs_single_run = false);
-    }
-    if request.tracks_mlflow {
-        pipeline.stages.iter_mut().for_each(|stage| stage.tracks_mlflow = true);
-    }
-
-    if !view.state.version_blocks_undecided_gains() {
-        // Such a gate asks instead, so that its file runs before `cluster finalize`.
-        for stage in &mut pipeline.stages {
+    for stage in &mut pipeline.stages {
+        stage.tracks_mlflow |= request.tracks_mlflow;
+        // A file without new keys must run before `cluster finalize`. Its gates then ask instead.
+        if !view.state.version_has_strict_defaults() {
+            stage.needs_single_run = false;
             if let StageKind::Gate(gate) = &mut stage.kind {
                 gate.blocks_undecided_gain = false;
             }
