@@ -7,61 +7,52 @@ use std::collections::BTreeSet;
 
 use runyard_pipeline::expr::{Expr, Reference};
 use runyard_pipeline::{Pipeline, Stage, StageKind, StageRole};
-use runyard_state::entity::{RunPolicy, TriggerEvent};
+use runyard_state::entity::{RunPolicy, TriggerEvent, promoted_alias};
 use runyard_types::FrozenText;
 use runyard_types::StageName;
 
-/// The stages of a pipeline that may publish with their own command.
-#[derive(Debug)]
-pub struct PublishingStages {
-    /// The final stages that look as if they only publish, and the stages after them.
-    pub left_out: BTreeSet<StageName>,
-    /// The stages that may publish, but stay.
-    doubtful: BTreeSet<StageName>,
+/// Returns the stages that are meant for releases, and the stages after them. `has_earlier_event` is
+/// whether the run has the trigger of an earlier one.
+pub fn publishing_stages(pipeline: &Pipeline, has_earlier_event: bool) -> BTreeSet<StageName> {
+    let is_gate = |stage: &Stage| matches!(stage.kind, StageKind::Gate(_));
+    // Stages are in topological order.
+    let mut before_gate: BTreeSet<&StageName> = BTreeSet::new();
+    for stage in pipeline.stages.iter().rev() {
+        if is_gate(stage) || before_gate.contains(&stage.name) {
+            before_gate.extend(&stage.needs);
+        }
+    }
+
+    let final_stages = final_stages(pipeline);
+    let (mut after_gate, mut after_release) = (BTreeSet::new(), BTreeSet::new());
+    let mut left_out = BTreeSet::new();
+    for stage in &pipeline.stages {
+        let follows = |names: &BTreeSet<StageName>| stage.needs.iter().any(|it| names.contains(it));
+        let may_publish = final_stages.contains(&stage.name)
+            || follows(&after_release) && !before_gate.contains(&stage.name);
+        let waits_for_verdict = follows(&after_gate) || follows(&after_release);
+
+        if follows(&left_out)
+            || may_publish && is_meant_for_releases(stage, waits_for_verdict, has_earlier_event)
+        {
+            left_out.insert(stage.name.clone());
+        }
+        if follows(&after_gate) || is_gate(stage) {
+            after_gate.insert(stage.name.clone());
+        }
+        if follows(&after_release) || promoted_alias(stage).is_some() || stage.deploy().is_some() {
+            after_release.insert(stage.name.clone());
+        }
+    }
+    left_out
 }
 
-impl PublishingStages {
-    /// `has_earlier_event` is whether the run has the trigger of an earlier one.
-    pub fn of(pipeline: &Pipeline, has_earlier_event: bool) -> Self {
-        let final_stages = final_stages(pipeline);
-        let (mut after_gate, mut left_out) = (BTreeSet::new(), BTreeSet::new());
-        let mut doubtful = BTreeSet::new();
-        // Stages are in topological order.
-        for stage in &pipeline.stages {
-            let follows =
-                |names: &BTreeSet<StageName>| stage.needs.iter().any(|it| names.contains(it));
-            let is_final = final_stages.contains(&stage.name);
-            let seems_to_publish =
-                is_meant_for_releases(stage, follows(&after_gate), has_earlier_event);
-
-            if follows(&left_out) || is_final && seems_to_publish {
-                left_out.insert(stage.name.clone());
-            } else if is_final || seems_to_publish {
-                doubtful.insert(stage.name.clone());
-            }
-            if follows(&after_gate) || matches!(stage.kind, StageKind::Gate(_)) {
-                after_gate.insert(stage.name.clone());
-            }
-        }
-        Self { left_out, doubtful }
-    }
-
-    /// Returns a warning for the stages of `selected` that are left out, and one for the doubtful ones.
-    pub fn warnings(&self, selected: &Pipeline) -> Vec<String> {
-        let warning = |names: &BTreeSet<StageName>, text: &str| {
-            let names = names.iter().map(StageName::as_str);
-            let names: Vec<_> = names.filter(|name| selected.stage(name).is_some()).collect();
-            (!names.is_empty()).then(|| format!("{text}: {}", names.join(", ")))
-        };
-        let warnings = [
-            warning(&self.left_out, FrozenText::PublishingLeftOut.as_str()),
-            warning(
-                &self.doubtful,
-                "cancel this run if one of these stages publishes with its own command",
-            ),
-        ];
-        warnings.into_iter().flatten().collect()
-    }
+/// Returns a warning that names the stages of `selected` that are left out, if there are any.
+pub fn left_out_warning(selected: &Pipeline, left_out: &BTreeSet<StageName>) -> Option<String> {
+    let names = left_out.iter().map(StageName::as_str);
+    let names: Vec<_> = names.filter(|name| selected.stage(name).is_some()).collect();
+    let text = FrozenText::PublishingLeftOut.as_str();
+    (!names.is_empty()).then(|| format!("{text}: {}", names.join(", ")))
 }
 
 /// Removes the publishing stages from a repeat or a run at a ref, and returns the warnings. Code from
@@ -74,9 +65,9 @@ pub fn leave_out_publishing_stages(pipeline: &mut Pipeline, policy: &RunPolicy) 
 
     let has_earlier_event = policy.data_firing.is_some()
         || policy.trigger.as_ref().is_some_and(|trigger| trigger.event != TriggerEvent::Manual);
-    let publishing = PublishingStages::of(pipeline, has_earlier_event);
-    let warnings = publishing.warnings(pipeline);
-    pipeline.stages.retain(|stage| !publishing.left_out.contains(&stage.name));
+    let left_out = publishing_stages(pipeline, has_earlier_event);
+    let warnings = Vec::from_iter(left_out_warning(pipeline, &left_out));
+    pipeline.stages.retain(|stage| !left_out.contains(&stage.name));
     warnings
 }
 
@@ -165,7 +156,7 @@ stages:
     }
 
     #[test]
-    fn final_stage_that_seems_to_publish_is_left_out_and_others_get_a_warning() {
+    fn final_stage_that_seems_to_publish_is_left_out_and_others_run_without_a_warning() {
         for (stages, kept, named) in [
             ("up: { run: x, needs: gate }", "", "up"),
             ("up: { run: x, needs: train, exclusive: true }", "", "up"),
@@ -181,15 +172,39 @@ stages:
                 "",
                 "up, web",
             ),
-            ("up: { run: x, needs: train }", "up", "up"),
-            ("tidy: { run: x, needs: gate, if: always() }", "tidy", "tidy"),
-            ("pack: { run: x, needs: gate, outputs: { out: out } }", "pack", "pack"),
-            ("first: { run: x, exclusive: true }", "first", "first"),
+            ("up: { run: x, needs: train }", "up", ""),
+            ("tidy: { run: x, needs: gate, if: always() }", "tidy", ""),
+            ("pack: { run: x, needs: gate, outputs: { out: out } }", "pack", ""),
+            ("first: { run: x, exclusive: true }", "first", ""),
             ("plot: { run: x, needs: train, outputs: { out: out } }", "plot", ""),
         ] {
             assert_eq!(
                 outcome(stages, &repeat_policy(true)),
                 (kept.into(), named.into()),
+                "{stages}"
+            );
+        }
+    }
+
+    #[test]
+    fn stage_after_a_promotion_or_a_deploy_is_left_out_whatever_its_outputs() {
+        let promote = "live: { needs: gate, gate: { results: eval, checks: { a: { metric: correct, min: 0.5 } }, \
+                       promote: { model: train.model, to: m@live } } }";
+        let deploy = "live: { deploy: { name: d, model: m@1, run: x } }";
+        let later_gate = "last: { needs: up, gate: { results: eval, checks: { a: { metric: correct, min: 0.5 } } } }";
+        for (release, keys, next, is_left_out) in [
+            (promote, "", "", true),
+            (deploy, "", "", true),
+            (promote, "if: always(), ", "", false),
+            (deploy, "", later_gate, false),
+        ] {
+            let stages = format!(
+                "{release}\n  up: {{ {keys}run: x, needs: live, outputs: {{ out: out }} }}\n  {next}"
+            );
+            let (kept, named) = outcome(&stages, &repeat_policy(true));
+            assert_eq!(
+                (!kept.contains("up"), named == "up"),
+                (is_left_out, is_left_out),
                 "{stages}"
             );
         }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use runyard_leader::publishing_stages::PublishingStages;
+use runyard_leader::publishing_stages::{left_out_warning, publishing_stages};
 use runyard_leader::triggers::is_release_ref;
 use runyard_pipeline::{Experiments, Pipeline};
 use runyard_proto::v1::{Git, SubmitRequest};
@@ -70,8 +70,8 @@ pub(super) fn rule(
     request: &SubmitRequest,
 ) -> Result<ExperimentRuling, Status> {
     let has_earlier_event = false;
-    let publishing = PublishingStages::of(whole, has_earlier_event);
-    let publishes = selected.stages.iter().any(|it| publishing.left_out.contains(&it.name));
+    let left_out = publishing_stages(whole, has_earlier_event);
+    let publishes = selected.stages.iter().any(|it| left_out.contains(&it.name));
     // A stage that publishes does so for what the whole file releases.
     let owners = owners(state, project, if publishes { whole } else { selected });
 
@@ -105,7 +105,7 @@ pub(super) fn rule(
         repository.name
     );
     let mut own = selected.user_stages().filter(|it| !cached_upstream.contains(&it.name));
-    if own.all(|it| it.deploy().is_some() || publishing.left_out.contains(&it.name)) {
+    if own.all(|it| it.deploy().is_some() || left_out.contains(&it.name)) {
         let message = format!("the run would only deploy or publish, but {reason}");
         return Err(Status::failed_precondition(message));
     }
@@ -113,8 +113,8 @@ pub(super) fn rule(
     if !request.no_promote {
         ruling.warnings.push(format!("nothing will be registered, promoted or deployed: {reason}"));
     }
-    ruling.warnings.extend(publishing.warnings(selected));
-    Ok(ExperimentRuling { no_promote: Some(reason), left_out: publishing.left_out, ..ruling })
+    ruling.warnings.extend(left_out_warning(selected, &left_out));
+    Ok(ExperimentRuling { no_promote: Some(reason), left_out, ..ruling })
 }
 
 /// Returns the flag with which a command releases other code in place of `run`, if it needs one.
