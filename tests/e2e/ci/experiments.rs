@@ -110,6 +110,12 @@ fn experiment_is_marked_and_releases_only_if_the_release_ref_or_the_user_allows_
         assert!(refused.code != Some(0) && refused.stderr.contains("`--release`"), "{refused}");
     }
     assert_contains(&shown(&cluster, &["gate", "show", "app-4"]), code);
+    let keeps_upload = |flags: &[&str]| {
+        let plan =
+            cluster.cli(&repo.work, &[&["plan", "-o", "json", "--no-promote"], flags].concat());
+        !plan.exits(0).stdout.contains("seem to publish: upload")
+    };
+    assert!(!keeps_upload(&[]) && keeps_upload(&["--release"]));
 
     write_files(&repo.work, &[(FILE, JUDGING)]);
     try_weights(&cluster, &repo, "5", &["--release"]);
@@ -165,6 +171,10 @@ fn only_the_unchanged_head_of_a_release_ref_is_no_experiment() {
     repo.git(&["checkout", "main"]);
     repo.push("main");
     assert_eq!(forecast(&[]), Forecast::NoWarning, "pushed since the last poll");
+    repo.commit("third", &[(FILE, &format!("{file}  report: {{ needs: gate, run: 'true' }}\n"))]);
+    repo.push("main");
+    let judged = cluster.cli(&repo.work, &["plan", "-o", "json", "--no-promote"]).exits(0);
+    assert!(!judged.stdout.contains("seem to publish"), "{judged}");
 
     let copy = cluster.folder("copy");
     let other_alias = file.replace("m@champion", "m@mine");

@@ -78,8 +78,9 @@ pub(crate) struct RunSourceArgs {
     /// Let gates judge, but promote and deploy nothing; needs only the submitter role
     #[arg(long)]
     pub(super) no_promote: bool,
-    /// Promote and deploy code that is not a release ref's head in a connected repository, as for a hotfix
-    #[arg(long, conflicts_with_all = ["no_promote", "command"])]
+    /// Promote and deploy code that is not a release ref's head in a connected repository, as for a hotfix;
+    /// with --no-promote, only keep the stages that such a run leaves out
+    #[arg(long, conflicts_with = "command")]
     pub(super) release: bool,
     /// Reject the run if it has a stage that no node in the cluster could run
     #[arg(long)]

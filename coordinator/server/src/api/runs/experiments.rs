@@ -38,7 +38,7 @@ pub(super) async fn refresh_heads(ctx: &ServerContext, request: &SubmitRequest) 
     let (Some(git), Ok(project)) = (&request.git, parse_project(&request.project)) else { return };
     let is_pipeline =
         request.shell.is_none() && request.file_name != runyard_proto::ADHOC_FILE_NAME;
-    if git.dirty || git.commit.is_empty() || request.no_promote || !is_pipeline {
+    if git.dirty || git.commit.is_empty() || !is_pipeline {
         return;
     }
 
@@ -113,7 +113,8 @@ pub(super) fn rule(
     if !request.no_promote {
         ruling.warnings.push(format!("nothing will be registered, promoted or deployed: {reason}"));
     }
-    ruling.warnings.extend(left_out_warning(selected, &left_out));
+    let remedy = "; to run them without a release, pass both `--no-promote` and `--release`";
+    ruling.warnings.extend(left_out_warning(selected, &left_out).map(|it| it + remedy));
     Ok(ExperimentRuling { no_promote: Some(reason), left_out, ..ruling })
 }
 
