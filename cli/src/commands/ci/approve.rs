@@ -62,9 +62,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         (Question::Verdict(gate), None) => {
             gate::decide(&client, env, &gate, reason, /* approve */ true).await
         }
-        (Question::ForkStart | Question::GateChanges, None) => {
-            approve_pull_request(&client, env, &target).await
-        }
+        (Question::ForkStart, None) => approve_pull_request(&client, env, &target).await,
     }
 }
 

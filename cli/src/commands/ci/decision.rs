@@ -19,8 +19,6 @@ pub(super) enum Question {
     RolloutStep { deployment: String, revision: u32, step: u32 },
     /// May a fork's commit run?
     ForkStart,
-    /// May a pull request change the gates and their tests?
-    GateChanges,
 }
 
 /// Returns the question of the stage that `target` names, or else its run's only one. `verb` is for the errors.
@@ -72,7 +70,7 @@ fn select_question(
         ([stage], _) => Ok(question_of(stage)),
         ([], Some(trigger)) if trigger.awaits_approval => Ok(Question::ForkStart),
         ([], trigger) => {
-            // A reason that was meant for a rejected model must not approve the pull request.
+            // A reason that was meant for a model must not approve the pull request.
             let is_rejected =
                 run.gate.as_ref().is_some_and(|it| it.decision == GateStatus::Rejected);
             let help = if is_rejected && verb == "approve" {
@@ -81,7 +79,10 @@ fn select_question(
                      --override-reason TEXT`"
                 )
             } else if trigger.as_ref().is_some_and(|trigger| trigger.awaits_gate_approval) {
-                return Ok(Question::GateChanges);
+                format!(
+                    "its pull request changes gates or tests; `runyard approve {name}` without a reason \
+                     accepts them, and closing the pull request rejects them"
+                )
             } else {
                 format!("`runyard why {name}` shows its state")
             };

@@ -1,7 +1,7 @@
 //! `runyard reject`: says no to what a run waits for.
 
 use runyard_client::CommandContext;
-use runyard_errors::{CliError, CliErrorKind, ExitOutcome, Result};
+use runyard_errors::{ExitOutcome, Result};
 
 use super::decision::{Question, decide_stage, find_question};
 use crate::commands::models::gate;
@@ -37,10 +37,5 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             env.printer.show_if_structured(&cancelled)?;
             Ok(ExitOutcome::OK)
         }
-        Question::GateChanges => Err(CliError::new(
-            CliErrorKind::Conflict,
-            format!("{} waits only for an approval of its changed gates and tests", target.run),
-        )
-        .help("until then, its pull request's status stays pending; close the pull request to reject it")),
     }
 }

@@ -69,13 +69,13 @@ fn rollout_step_is_a_question_only_of_the_run_that_started_it() {
 }
 
 #[test]
-fn pull_request_is_approved_last_and_never_in_place_of_a_rejected_model() {
+fn reason_never_accepts_the_changed_gates_of_a_pull_request() {
     let trigger = v1::Trigger { awaits_gate_approval: true, ..Default::default() };
     let mut run = v1::Run { trigger: Some(trigger.clone()), ..run_of(vec![waiting_gate("gate")]) };
     assert_eq!(select(&run, &[], ""), Ok(Question::Verdict("m-2/gate".into())));
 
     run.stages.clear();
-    assert_eq!(select(&run, &[], ""), Ok(Question::GateChanges));
+    assert!(select(&run, &[], "").unwrap_err().contains("`runyard approve m-2` without a reason"));
     run.gate = Some(v1::GateResult { decision: "rejected".into(), ..Default::default() });
     assert!(select(&run, &[], "").unwrap_err().contains("approve m-2 --override-reason"));
 
