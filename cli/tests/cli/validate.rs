@@ -35,6 +35,25 @@ stages:
 ";
 
 #[test]
+fn lfs_pointer_in_a_test_and_notebook_without_a_tagged_cell_are_errors() {
+    let home = Home::new();
+    let oid = "0".repeat(64);
+    let pointer = format!("version https://git-lfs.github.com/spec/v1\noid sha256:{oid}\nsize 1\n");
+    home.write("rows.csv", &pointer);
+    home.write("a.ipynb", r#"{"cells": []}"#);
+    let notebook =
+        "version: 3\nname: d\nstages: { a: { run: papermill a.ipynb b.ipynb -p lr 1 } }\n";
+    for (file, remedy) in [
+        (COMPARISON.replace("x,", "x, test: { files: rows.csv },"), "git lfs pull"),
+        (notebook.to_owned(), "add that tag"),
+    ] {
+        home.write("runyard.yaml", &file);
+        let refused = home.run(&["validate"]);
+        assert!(code(&refused) == 3 && err(&refused).contains(remedy), "{}", err(&refused));
+    }
+}
+
+#[test]
 fn test_file_outside_the_snapshot_is_refused() {
     let home = Home::new();
     home.write("runyard.yaml", &COMPARISON.replace("x,", "x, test: { files: score.py },"));

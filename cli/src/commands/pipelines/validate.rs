@@ -48,7 +48,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 
     // These go to stderr in every format: the files next to the pipeline differ between checkouts,
     // and a file that earlier releases found clean must keep its empty `items`.
-    let mut advisories = snapshot_warnings(&file, no_stage_filter).unwrap_or_else(|it| vec![it]);
+    let mut advisories = snapshot_warnings(&file, no_stage_filter).map_err(CliError::usage)?;
     advisories.extend(untrusted_label_warnings(&file.pipeline, &BTreeSet::new()));
     advisories.extend(advisory_findings.iter().map(|Diagnostic { message, code, .. }| {
         format!("{message}; see `runyard explain {code}`")

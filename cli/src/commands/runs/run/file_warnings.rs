@@ -18,7 +18,7 @@ use crate::commands::pipelines::pipeline_file::PipelineFile;
 /// Files that cannot be listed give no warning, because the upload fails with the cause.
 ///
 /// # Errors
-/// Returns the cause and the remedy if a test has Git LFS pointers.
+/// Returns the cause and the remedy if a test has Git LFS pointers, or a notebook would ignore its parameters.
 pub(crate) fn snapshot_warnings(
     file: &PipelineFile,
     only: &[String],
@@ -43,7 +43,7 @@ pub(crate) fn snapshot_warnings(
     warnings.extend(file.pipeline.shown_warnings(&helpers, only));
     for stage in file.pipeline.stages.iter().filter(|stage| stage.sibling.is_none()) {
         if only.is_empty() || only.iter().any(|name| name == stage.name.as_str()) {
-            warnings.extend(untagged_notebook(stage, &read_file));
+            untagged_notebook(stage, &read_file).map_or(Ok(()), Err)?;
         }
     }
     Ok(warnings)

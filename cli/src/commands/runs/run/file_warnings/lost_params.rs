@@ -1,4 +1,4 @@
-//! Warns about parameters that a run would record, but that its script would not get.
+//! Finds parameters that a run would record, but that its script would not get.
 
 use runyard_pipeline::{InvokedKind, Stage, invoked_files};
 use serde_json::Value;
