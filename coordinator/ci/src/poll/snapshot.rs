@@ -101,7 +101,6 @@ pub(super) fn store(
 
     let (pipeline, origin, no_stage_filter) = (&file.parsed.pipeline, FileOrigin::Commit, &[]);
     let mut files = BTreeMap::new();
-    let mut warnings = Vec::new();
     for name in file_inputs(file) {
         if files.contains_key(name) {
             continue;
@@ -114,14 +113,13 @@ pub(super) fn store(
         let (tree, listing) = import(scan_user_path(&input_path, ScanLimits::default()))?;
         let (subject, is_taken) =
             (format!("`file:{name}`"), input_files(pipeline, no_stage_filter, name));
-        listing.check_lfs_pointers(&subject, origin, is_taken).map_err(Failure::invalid)?;
-        warnings.extend(listing.missing_content_warnings(&subject, origin));
+        listing.check_input(&subject, origin, is_taken).map_err(Failure::invalid)?;
         files.insert(name.clone(), tree);
     }
 
     let (code_root, code) = import(scan_checkout(&folder, ScanLimits::default()))?;
     let (subject, is_test) = ("the code snapshot", test_files(pipeline, no_stage_filter));
-    warnings.extend(code.missing_content_warnings(subject, origin));
+    let mut warnings = code.missing_content_warnings(subject, origin);
     warnings.extend(code.check_lfs_pointers(subject, origin, is_test).map_err(Failure::invalid)?);
     let paths = code.tree_paths();
     let paths: Vec<&str> = paths.iter().map(RelPath::as_str).collect();

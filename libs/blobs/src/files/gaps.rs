@@ -2,6 +2,7 @@
 
 use std::io::Read as _;
 use std::ops::RangeInclusive;
+use std::path::Path;
 
 use super::FileListing;
 use crate::tree::RelPath;
@@ -21,15 +22,46 @@ pub enum FileOrigin {
     Commit,
 }
 
+impl FileOrigin {
+    fn submodule_remedy(self) -> &'static str {
+        match self {
+            Self::WorkTree => "run `git submodule update --init --recursive`",
+            Self::Commit => "give them a URL in .gitmodules, without `update = none`",
+        }
+    }
+}
+
 impl FileListing {
+    /// Checks the listing of a `file:` input, of which the stages take the paths that `is_taken` accepts.
+    ///
+    /// # Errors
+    /// Returns the cause and the remedy if a Git LFS pointer or an empty submodule stands for content.
+    pub fn check_input(
+        &self,
+        subject: &str,
+        origin: FileOrigin,
+        is_taken: impl Fn(&str) -> bool,
+    ) -> Result<(), String> {
+        self.check_lfs_pointers(subject, origin, &is_taken)?;
+        for name in self.dirs.iter().map(RelPath::as_str).chain([""]) {
+            let dir = self.root.path().join(name);
+            let is_empty = std::fs::read_dir(&dir).is_ok_and(|mut it| it.next().is_none());
+            // A commit has no other empty directories.
+            if is_empty && is_taken(name) && (origin == FileOrigin::Commit || is_submodule(&dir)) {
+                let (name, remedy) =
+                    (if name.is_empty() { "." } else { name }, origin.submodule_remedy());
+                return Err(format!(
+                    "{subject} lacks submodules that are not checked out: `{name}`; {remedy}"
+                ));
+            }
+        }
+        Ok(())
+    }
+
     /// Returns warnings about missing submodules, git's refusals and folders that are
     /// included only in part. `subject` names the listing, such as "the code snapshot".
     pub fn missing_content_warnings(&self, subject: &str, origin: FileOrigin) -> Vec<String> {
-        let submodule_remedy = match origin {
-            FileOrigin::WorkTree => "run `git submodule update --init --recursive`",
-            FileOrigin::Commit => "give them a URL in .gitmodules, without `update = none`",
-        };
-
+        let submodule_remedy = origin.submodule_remedy();
         let git_warning = |error| {
             format!(
                 "{subject} lacks any tracked files that an ignore rule matches, because git failed: {error}"
@@ -93,6 +125,15 @@ impl FileListing {
     }
 }
 
+/// Returns whether a `.gitmodules` above `dir` names it.
+fn is_submodule(dir: &Path) -> bool {
+    dir.ancestors().skip(1).any(|top| {
+        let text = fs_err::read_to_string(top.join(".gitmodules")).unwrap_or_default();
+        let mut settings = text.lines().filter_map(|line| line.split_once('='));
+        settings.any(|(key, value)| key.trim() == "path" && top.join(value.trim()) == dir)
+    })
+}
+
 fn abbreviated_list(paths: &[RelPath]) -> String {
     let shown: Vec<String> =
         paths.iter().take(PATHS_SHOWN).map(|path| format!("`{path}`")).collect();
@@ -104,8 +145,27 @@ fn abbreviated_list(paths: &[RelPath]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{ScanLimits, scan_checkout};
+    use super::super::{ScanLimits, scan_checkout, scan_user_path};
     use super::*;
+
+    #[test]
+    fn input_with_an_empty_submodule_is_refused() {
+        let dir = tempfile::tempdir().expect("a directory");
+        fs_err::create_dir_all(dir.path().join("data/images")).expect("creates");
+        let check = |path: &str, origin, is_taken: bool| {
+            let listing = scan_user_path(&dir.path().join(path), ScanLimits::default());
+            listing.expect("lists").check_input("the input", origin, |_| is_taken)
+        };
+        assert_eq!(check("data", FileOrigin::WorkTree, true), Ok(()));
+        assert!(check("data", FileOrigin::Commit, true).is_err_and(|it| it.contains("`images`")));
+
+        let modules = "[submodule \"images\"]\n\tpath = data/images\n";
+        fs_err::write(dir.path().join(".gitmodules"), modules).expect("writes");
+        for path in ["data", "data/images"] {
+            assert!(check(path, FileOrigin::WorkTree, true).is_err(), "{path}");
+            assert_eq!(check(path, FileOrigin::WorkTree, false), Ok(()));
+        }
+    }
 
     #[test]
     fn lfs_pointers_and_empty_submodules_of_a_checkout_are_named() {

@@ -49,23 +49,21 @@ pub(crate) fn snapshot_warnings(
     Ok(warnings)
 }
 
-/// Returns the warnings about the `file:` inputs at `paths`.
+/// Checks the `file:` inputs at `paths`.
 ///
 /// # Errors
-/// Returns the cause and the remedy if a stage in `only` would get Git LFS pointers.
-pub(super) fn input_warnings(
+/// Returns the cause and the remedy if a stage in `only` would get Git LFS pointers or an empty submodule.
+pub(super) fn check_inputs(
     file: &PipelineFile,
     only: &[String],
     paths: &BTreeSet<String>,
-) -> Result<Vec<String>, String> {
-    let mut warnings = Vec::new();
+) -> Result<(), String> {
     for path in paths {
         let Ok(listing) = scan_user_path(&file.folder().join(path), ScanLimits::default()) else {
             continue;
         };
         let (subject, origin) = (format!("`file:{path}`"), FileOrigin::WorkTree);
-        listing.check_lfs_pointers(&subject, origin, input_files(&file.pipeline, only, path))?;
-        warnings.extend(listing.missing_content_warnings(&subject, origin));
+        listing.check_input(&subject, origin, input_files(&file.pipeline, only, path))?;
     }
-    Ok(warnings)
+    Ok(())
 }

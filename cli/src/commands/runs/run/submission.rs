@@ -119,8 +119,8 @@ async fn build_request_without_files(
     let folder = file.folder();
     let input_paths = file_input_paths(&file.pipeline, &stages_with_inputs);
     let mut warnings = snapshot_warnings(file, &only_stages).map_err(CliError::usage)?;
-    let of_inputs = file_warnings::input_warnings(file, &stages_with_inputs, &input_paths);
-    warnings.extend(of_inputs.map_err(CliError::usage)?);
+    file_warnings::check_inputs(file, &stages_with_inputs, &input_paths)
+        .map_err(CliError::usage)?;
     let git = match git::state(&folder).await {
         Ok(git) => git,
         Err(reason) => {
