@@ -155,8 +155,12 @@ async fn follow_run(
 
 fn waits_for_person(run: &v1::Run) -> CliError {
     let name = &run.name;
-    CliError::new(CliErrorKind::Pending, format!("{name} is waiting for a person")).help(format!(
-        "`runyard why {name}` gives the question and the command that answers it; to wait for the \
+    let message = match run.waiting_for.as_str() {
+        "" => format!("{name} is waiting for a person"),
+        hold => format!("{name} is waiting for {hold}; only a person can end that wait"),
+    };
+    CliError::new(CliErrorKind::Pending, message).help(format!(
+        "`runyard why {name}` leads to the question and the command that answers it; to wait for the \
          answer, pass --timeout or use `runyard watch {name}`"
     ))
 }
@@ -196,4 +200,15 @@ pub(super) fn summary_line(run: &v1::Run) -> String {
         escape_controls(run_state_label(run)),
         duration(run.ended_ms, start_time_ms(run), run.ended_ms)
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn run_behind_a_waiting_one_names_that_run() {
+        let run = v1::Run { name: "m-2".into(), waiting_for: "m-1".into(), ..Default::default() };
+        assert!(waits_for_person(&run).message().starts_with("m-2 is waiting for m-1;"));
+    }
 }

@@ -51,6 +51,11 @@ export function findDecisions(deployments: Deployment[], active: Run[], gateChan
   return all.filter(({ key }, at) => all.findIndex((it) => it.key === key) === at);
 }
 
+/** Returns whether the run waits only for a decision of its own, and not behind another run. */
+export function awaitsOwnDecision({ awaits_person, waiting_for, trigger }: Run): boolean {
+  return awaits_person && (!waiting_for || Boolean(trigger?.awaits_approval));
+}
+
 /** Returns each pull request's newest run of each pipeline, if it changes a gate. `runs` are newest first. */
 export function gateChangeCandidates(runs: Run[]): Run[] {
   const seen = new Set<string>();

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 
 import type { Deployment, Model, Release, Run } from "../../api/types";
-import { findDecisions, gateChangeCandidates, gatesBefore } from "./decisions";
+import { awaitsOwnDecision, findDecisions, gateChangeCandidates, gatesBefore } from "./decisions";
 import { byUrgency, countStates, describeProblems, isWithdrawn, undeployedChampions, type Champion } from "./production";
 
 const run = (name: string, fields: object) => ({ name, stages: [], ...fields }) as unknown as Run;
@@ -22,6 +22,11 @@ test("each kind of decision is found once, with its role", () => {
   assert.deepEqual(found.map((it) => `${it.kind} ${it.role}`), [
     "release admin", "rollout submitter", "gate operator", "gate operator", "stage admin", "pull_request operator", "pull_request operator",
   ]);
+});
+
+test("a run behind a waiting one has no decision of its own", () => {
+  const waits = [{ waiting_for: "" }, { waiting_for: "x-1" }, { waiting_for: "an operator", trigger: { awaits_approval: true } }];
+  assert.deepEqual(waits.map((fields) => awaitsOwnDecision(run("x-2", { awaits_person: true, ...fields }))), [true, false, true]);
 });
 
 test("only a pull request's newest run can need approval of its gates", () => {

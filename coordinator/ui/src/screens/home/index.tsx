@@ -7,7 +7,7 @@ import { links } from "../../router";
 import { roleIncludes, useRole } from "../../session";
 import { SLOW_POLL } from "../models/shared";
 import { RunCell } from "../runs/RunCell";
-import { findDecisions } from "./decisions";
+import { awaitsOwnDecision, findDecisions } from "./decisions";
 import { Live } from "./Live";
 import { loadFinishedRuns, loadGateChanges, loadOverview, type ProjectOverview } from "./load";
 import { countStates, describeProblems } from "./production";
@@ -38,7 +38,7 @@ function Sections({ overview: { deployments, models, active }, finished, gateCha
 
   const decisions = findDecisions(deployments, active, gateChanges.data ?? []);
   const mine = decisions.filter((it) => roleIncludes(role, it.role));
-  const running = active.filter((run) => !run.awaits_person).sort((a, b) => Number(a.state === "queued") - Number(b.state === "queued"));
+  const running = active.filter((run) => !awaitsOwnDecision(run)).sort((a, b) => Number(a.state === "queued") - Number(b.state === "queued"));
   const problems = describeProblems(deployments);
   const states = deployments.map((it) => (it.rollout ? "rolling out" : it.status)).sort();
   const failedSearch = [gateChanges, finished].find((it) => it.error && !it.data);

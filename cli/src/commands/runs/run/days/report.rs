@@ -62,7 +62,11 @@ impl DayOutcome {
         match self {
             Self::NotSubmitted(reason) => ("", "failed", reason.clone()),
             Self::Submitted(run) if run.awaits_person => {
-                (run.name.as_str(), "waiting", "it needs an approval".to_owned())
+                let reason = match run.waiting_for.as_str() {
+                    "" => "it needs an approval".to_owned(),
+                    hold => format!("waiting for {hold}"),
+                };
+                (run.name.as_str(), "waiting", reason)
             }
             Self::Submitted(run) => (run.name.as_str(), run_state_label(run), describe_reason(run)),
         }
@@ -185,6 +189,15 @@ mod tests {
             report.warning_summary(),
             ["2026-03-01: score: since 2026-03-01 (similar on 2 later days)"]
         );
+    }
+
+    #[test]
+    fn day_behind_a_waiting_one_names_that_run() {
+        for (hold, reason) in [("", "it needs an approval"), ("m-1", "waiting for m-1")] {
+            let run =
+                v1::Run { awaits_person: true, waiting_for: hold.into(), ..Default::default() };
+            assert_eq!(DayOutcome::Submitted(Box::new(run)).columns().2, reason);
+        }
     }
 
     #[test]
