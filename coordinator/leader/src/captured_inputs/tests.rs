@@ -286,3 +286,25 @@ fn selection_pins_the_label_settings_of_its_file_and_is_cached_by_them() {
         assert!(keys.insert(work.key));
     }
 }
+
+#[test]
+fn rows_of_a_conditional_stage_are_selected_as_soon_as_another_stage_with_rows_will_run() {
+    for (condition, is_undecided) in [("", false), (", if: success()", true)] {
+        let mut env = cluster(false);
+        let text = format!(
+            "version: 3\nname: t\nstages:\n  first: {{ run: x }}\n  \
+             train: {{ run: x, needs: first{condition}, inputs: {{ old: {SELECTED} }} }}\n  \
+             eval: {{ run: x, needs: train, if: success(), inputs: {{ new: {OPTIONAL} }} }}\n"
+        );
+        env.submit_with(&text, |run| add_preparation_stages(&mut run.pipeline, |_| None));
+
+        let run = run(&env, "t-1");
+        let outlooks = StageOutlooks::for_run(&env.state, run);
+        let waits = run.pipeline.stages.iter().filter_map(|stage| {
+            let step = (stage, stage.preparation.as_deref()?);
+            let readiness = preparation_readiness(&env.state, run, step, &outlooks);
+            Some(matches!(readiness.expect("no failure"), PreparationReadiness::Undecided))
+        });
+        assert_eq!(Vec::from_iter(waits), [is_undecided; 2], "{condition}");
+    }
+}

@@ -48,6 +48,14 @@ impl StageOutlooks {
         outlooks.reduce(combine).unwrap_or(StageOutlook::Skipped)
     }
 
+    /// Returns whether a stage with `rows:` will run.
+    pub(super) fn has_reader_of_rows(&self, run: &Run) -> bool {
+        run.pipeline.user_stages().any(|stage| {
+            self.0.get(&stage.name) == Some(&StageOutlook::Runs)
+                && stage.inputs.values().any(|input| input.rows.is_some())
+        })
+    }
+
     /// Predicts `stage` from the outlooks of the stages before it.
     fn predict(&self, state: &State, run: &Run, stage: &Stage) -> StageOutlook {
         let mut has_unfinished_need = false;

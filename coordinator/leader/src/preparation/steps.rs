@@ -123,7 +123,13 @@ pub fn reason_not_to_run(
 
     let skip = |reason| Ok(Some(PreparationReadiness::Resolved(Resolution::Skip { reason })));
     // Whether a stage that uses the input will run, if no further stage fails.
-    let outlook = outlooks.built_in_outlook(run, &stage.name);
+    let outlook = match (outlooks.built_in_outlook(run, &stage.name), preparation.step) {
+        // A training waits for the rows of its test, whose condition may in turn wait for the training.
+        (StageOutlook::Undecided, PreparationStep::Select) if outlooks.has_reader_of_rows(run) => {
+            StageOutlook::Runs
+        }
+        (outlook, _) => outlook,
+    };
     if outlook == StageOutlook::Skipped {
         return skip("no stage that runs uses the input".to_owned());
     }
