@@ -5,9 +5,7 @@ mod server_spec;
 
 use std::collections::BTreeSet;
 
-use runyard_pipeline::{
-    Checkpoint, Collect, ReferenceSlot, Risk, Stage, StageKind, StageRole, WhenIdle,
-};
+use runyard_pipeline::{Checkpoint, Collect, ReferenceSlot, Stage, StageKind, StageRole, WhenIdle};
 use runyard_proto::agent as wire;
 use runyard_state::State;
 use runyard_state::entity::{
@@ -264,10 +262,7 @@ fn stage_spec(
     spec.python = stage_spec::pinned_python_environment(stage, task).as_ref().map(wire_python);
 
     spec.uses_entrypoint = stage.uses_entrypoint;
-    // The run's own file decides, because nobody can edit that of a champion or of a reproduction.
-    let own_stage = task.stage.as_ref().and_then(|name| run.pipeline.stage(name.as_str()));
-    spec.allows_misread_inputs = run.policy.reproduces.is_some()
-        || own_stage.unwrap_or(stage).allowed.contains(&Risk::MisreadInputs);
+    spec.allows_misread_inputs = run.allows_misread_inputs(task);
     if let Some(job) = runyard_examples::ExamplesJob::of(stage) {
         spec.examples = serde_json::to_string(&job).ok()?;
     }

@@ -642,6 +642,11 @@ impl State {
         self.version >= V9
     }
 
+    /// Returns whether a task with checkpoints ends with the attempt that has misread an input.
+    pub(crate) fn version_ends_misread_tasks(&self) -> bool {
+        self.version >= V9
+    }
+
     /// Returns whether `Deploy` can have questions.
     pub fn version_has_deploy_questions(&self) -> bool {
         self.version >= V9

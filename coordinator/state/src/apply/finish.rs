@@ -228,14 +228,19 @@ impl State {
         outcome: Outcome,
         exit: Option<ExitReport>,
     ) -> Result<(), CommandError> {
-        let AttemptEnd { outcome, reason, is_requeued } =
+        let AttemptEnd { outcome, mut reason, is_requeued } =
             self.record_attempt_end(ctx, key, outcome, exit)?;
         let uncounted_ends = 0;
-        let backoff = if is_requeued {
+        let mut backoff = if is_requeued {
             Some(DurationMs::ZERO)
         } else {
             self.retry_backoff(key, &outcome, uncounted_ends)
         };
+        if backoff.is_some() && self.has_spoiled_checkpoints(key) {
+            backoff = None;
+            reason += "; it does not resume, because its checkpoints may come from a misread input; \
+                       start a new run";
+        }
 
         match backoff {
             Some(delay) => {
@@ -260,6 +265,17 @@ impl State {
             }
         }
         Ok(())
+    }
+
+    /// Returns whether a next attempt could build on data that this one has misread. Its result would
+    /// look clean, and be cached.
+    fn has_spoiled_checkpoints(&self, key: &AttemptKey) -> bool {
+        let run = key.task.run().and_then(|run| self.run(&key.task.project, run));
+        let Some((run, task)) = run.zip(self.tasks.get(&key.task)) else { return false };
+        self.version_ends_misread_tasks()
+            && task.result.has_misread_inputs
+            && run.definition_of(task).is_some_and(|stage| stage.checkpoint.is_some())
+            && !run.allows_misread_inputs(task)
     }
 
     /// Records how an attempt ended. The caller decides what happens to its task.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use runyard_pipeline_model::{Stage, TestDefinition};
+use runyard_pipeline_model::{Risk, Stage, TestDefinition};
 use runyard_types::{Digest, Name, Parent, TaskKey};
 use serde::{Deserialize, Serialize};
 
@@ -165,6 +165,15 @@ impl Run {
             Some(released) => Some(&released.definition),
             None => self.pipeline.stage(task.stage.as_ref()?.as_str()),
         }
+    }
+
+    /// Returns whether `task` may succeed although it has read other data than was pinned. The run's
+    /// own file decides, because nobody can edit that of a champion or of a reproduction.
+    pub fn allows_misread_inputs(&self, task: &Task) -> bool {
+        let own_stage = task.stage.as_ref().and_then(|name| self.pipeline.stage(name.as_str()));
+        let stage = own_stage.or(self.definition_of(task));
+        self.policy.reproduces.is_some()
+            || stage.is_some_and(|it| it.allowed.contains(&Risk::MisreadInputs))
     }
 
     /// Returns the code snapshot in which `task` runs.

@@ -1,7 +1,7 @@
 //! Tests checkpoints: which workers may add one, how many are retained, and which one the next
 //! attempt resumes from.
 
-use runyard_state::entity::{Attempt, CheckpointProgress};
+use runyard_state::entity::{Attempt, CheckpointProgress, TaskResult};
 use runyard_state::{
     Command, CommandError, EvictAttempt, LoseCheckpoint, Resolution, SaveCheckpoint, WorkerStep,
 };
@@ -266,5 +266,37 @@ fn retry_with_changed_inputs_does_not_resume_from_checkpoint() {
         env.resolve_one(&key, Resolution::Queue { content_key, inputs, env: variables, reason });
         env.place("long-1/train", &["n1"]);
         assert_eq!(begins(&env, "long-1/train.2").as_deref(), from);
+    }
+}
+
+#[test]
+fn attempt_that_misread_an_input_is_not_resumed_from_its_checkpoints() {
+    for (version, settings, is_evicted, expected) in [
+        (9, ", checkpoint: ckpt", false, "failed"),
+        (9, ", checkpoint: ckpt", true, "error"),
+        (9, ", checkpoint: ckpt, allow: misread-inputs", true, "queued"),
+        (9, "", false, "queued"),
+        (8, ", checkpoint: ckpt", false, "queued"),
+    ] {
+        let mut env = TestEnv::with_nodes(1, 0);
+        env.raise_version(version);
+        env.submit(&format!(
+            "version: 3\nname: t\nstages:\n  \
+             train: {{ run: x, retry: {{ max: 1, on: [error, failure] }}{settings} }}\n"
+        ));
+        env.resolve();
+        env.place("t-1/train", &["n1"]);
+        env.run_worker("t-1/train.1:0");
+        if is_evicted {
+            env.ok(evict("t-1/train.1"));
+        }
+
+        let result = TaskResult { has_misread_inputs: true, ..TaskResult::default() };
+        let outcome = if is_evicted { error() } else { failure() };
+        let finish = env.finishing("t-1/train.1", outcome, result);
+        env.ok(finish);
+
+        assert_eq!(env.state_of("t-1/train"), expected, "{version}{settings}");
+        assert_eq!(env.task("t-1/train").reason.contains("does not resume"), expected != "queued");
     }
 }
