@@ -22,8 +22,9 @@ pub(super) struct DataInput {
     pub(super) name: Option<String>,
     /// Its source, as the pipeline file has it.
     pub(super) source: String,
-    /// Whether it has neither `include` nor `rows`.
-    pub(super) is_whole: bool,
+    /// Whether the reader's code may pick a split: it has neither `include` nor `rows`, and
+    /// `examples:` does not test all of it.
+    pub(super) may_be_split: bool,
     /// Whether `reader` is the stage that made the model, and not one before it.
     pub(super) is_direct: bool,
     /// The stages of the run that made it, directly or not.
@@ -90,7 +91,7 @@ pub(super) fn find_leaks(test: &[DataInput], training: &[DataInput]) -> Vec<Leak
         _ if train.is_held_out() => Some(held_out_input(test, train)),
         // Beside data of its own, an evaluation may rightly share a corpus, or a folder of images.
         Containment::SameFiles if has_own_data => None,
-        Containment::SameFiles if test.is_whole && train.is_whole => {
+        Containment::SameFiles if test.may_be_split && train.may_be_split => {
             Some(shared_source(test, train))
         }
         _ => Some(certain_leak(test, train)),

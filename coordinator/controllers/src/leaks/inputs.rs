@@ -1,12 +1,14 @@
 //! Lists the data that an evaluation reads, and the data that the training of its model has read.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use runyard_blobs::BlobStore;
 use runyard_leader::preparation::pinned_objects;
 use runyard_leader::stage_spec::include_patterns;
 use runyard_pipeline::{
-    HubRepoKind, IncludeFilter, Input, Output, RegisterAs, RemoteSource, Source, Stage, StageKind,
+    ExampleLayout, Examples, HubRepoKind, IncludeFilter, Input, Output, RegisterAs, RemoteSource,
+    Source, Stage, StageKind,
 };
 use runyard_state::State;
 use runyard_state::entity::{Ancestor, ResolvedInput, ResolvedSource, Run};
@@ -115,7 +117,7 @@ impl<'a> RunInputs<'a> {
                 reader: reader.to_owned(),
                 name: None,
                 source,
-                is_whole: true,
+                may_be_split: true,
                 is_direct: false,
                 made_by: BTreeSet::new(),
             })
@@ -169,7 +171,7 @@ impl<'a> RunInputs<'a> {
 
     /// Returns `None` if the input is not data, or if its listing is no longer stored.
     fn list(self, stage: &Stage, input: &ResolvedInput) -> Option<DataInput> {
-        let declared = stage.inputs.get(input.name.as_str())?;
+        let (name, declared) = stage.inputs.get_key_value(input.name.as_str())?;
         let files = match &input.source {
             _ if self.compares_objects => self.list_objects(stage, declared)?,
             _ if declared.streamed => return None,
@@ -188,11 +190,15 @@ impl<'a> RunInputs<'a> {
 
         let producer = BTreeSet::from_iter(declared.source.stage().cloned());
         let made_by = &self.run.pipeline.lenders(&producer) | &producer;
+        let is_all_tested = stage
+            .examples
+            .as_deref()
+            .is_some_and(|it| tests_all(it, &declared.place(name), &files));
         Some(DataInput {
             reader: stage.name.to_string(),
             name: Some(input.name.clone()),
             source: input.declared_source.clone(),
-            is_whole: declared.include.is_empty() && declared.rows.is_none(),
+            may_be_split: declared.include.is_empty() && declared.rows.is_none() && !is_all_tested,
             is_direct: true,
             made_by: made_by.iter().map(ToString::to_string).collect(),
             files,
@@ -238,6 +244,17 @@ impl<'a> RunInputs<'a> {
     }
 }
 
+/// Returns whether all that is in `files`, which are at `place`, is among the `examples`.
+fn tests_all(examples: &Examples, place: &str, files: &[DataFile]) -> bool {
+    let is_unfiltered = match &examples.layout {
+        ExampleLayout::Files { .. } => true,
+        ExampleLayout::Rows(columns) => columns.filter.is_empty(),
+        ExampleLayout::Script { .. } => false,
+    };
+    is_unfiltered
+        && files.iter().all(|it| Path::new(place).join(&it.path).starts_with(&examples.from))
+}
+
 /// Returns the stage and the name of the output that `source` stands for, if it is one.
 fn output_named_by(source: &Source) -> Option<(&StageName, &str)> {
     match source {
@@ -245,5 +262,40 @@ fn output_named_by(source: &Source) -> Option<(&StageName, &str)> {
         | Source::BestTrial { stage, output }
         | Source::TopTrials { stage, output: Some(output), .. } => Some((stage, output.as_str())),
         _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_test_state::StateFixture;
+
+    use super::*;
+
+    #[test]
+    fn input_is_all_tested_unless_the_examples_are_only_a_part_of_it() {
+        for (examples, paths, expected) in [
+            ("data/a.csv, id: id, label: y", "a.csv", true),
+            ("data, id: id, label: y", "a.csv b.csv", true),
+            ("data", "cat/1.jpg dog/1.jpg", true),
+            ("data/a.csv, id: id, label: y, where: { split: test }", "a.csv", false),
+            ("data/a.csv, id: id, label: y", "a.csv b.csv", false),
+            ("data/a.csv, read-by: script", "a.csv", false),
+            // A mount's files are unknown.
+            ("data/a.csv, id: id, label: y", "", false),
+        ] {
+            let mut env = StateFixture::new();
+            env.submit(&format!(
+                "version: 3\nname: t\nstages:\n  train: {{ run: x, outputs: {{ model: model }} }}\n  \
+                 eval: {{ run: x, evaluates: {{ model: train.model }}, \
+                 examples: {{ from: {examples}, metric: accuracy }} }}\n"
+            ));
+            let run = env.state.runs.values().next().expect("a run");
+            let parsed = run.pipeline.stage("eval").and_then(|it| it.examples.as_deref());
+            let file = |path: &str| DataFile { path: path.to_owned(), content: Digest::of(b"") };
+            let files = Vec::from_iter(paths.split(' ').map(file));
+
+            let found = tests_all(parsed.expect("examples"), "data", &files);
+            assert_eq!(found, expected, "{examples}: {paths}");
+        }
     }
 }

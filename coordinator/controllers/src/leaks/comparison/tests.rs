@@ -12,7 +12,7 @@ fn input(reader: &str, source: &str, files: &str) -> DataInput {
         reader: reader.to_owned(),
         name: Some("data".to_owned()),
         source: source.trim_end_matches('*').to_owned(),
-        is_whole: !source.ends_with('*'),
+        may_be_split: !source.ends_with('*'),
         is_direct: true,
         made_by: BTreeSet::new(),
         files: files.map(file).collect(),
