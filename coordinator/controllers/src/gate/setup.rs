@@ -59,6 +59,8 @@ pub(super) fn ask(
     record: &mut DecisionRecord,
 ) -> BTreeSet<Digest> {
     let evaluation = run.pipeline.stage(gate.results.as_str());
+    let only_advises = record.checks.iter().all(|check| check.on_fail == OnFail::Warn);
+    let is_asked = !only_advises && !record.is_rejected();
     let mut open = BTreeSet::new();
     for SetupQuestion { risk, mut warning, setup } in questions {
         let setup = Digest::of(&encode(&(&run.name.pipeline, risk, setup)));
@@ -76,14 +78,14 @@ pub(super) fn ask(
         warning.text += &format!(" If that is intended, give stage {stage} `allow: [{word}]`.");
         if risk == Risk::UnusedModel {
             // It can also explain a rejection, so it starts every report.
-            record.unopened_model = Some(UnopenedModel { warning, needs_approval: true });
-        } else if record.is_rejected() {
-            // Nobody is asked, but an admin who overrides the rejection must see it.
-            record.remarks.insert(0, warning);
-        } else {
+            record.unopened_model = Some(UnopenedModel { warning, needs_approval: is_asked });
+        } else if is_asked {
             record.questions.push(warning);
+        } else {
+            // Whoever follows the advice, or overrides the rejection, must see it.
+            record.remarks.insert(0, warning);
         }
-        if !record.is_rejected() && state.version_remembers_setups() {
+        if is_asked && state.version_remembers_setups() {
             open.insert(setup);
         }
     }

@@ -19,8 +19,8 @@ pub struct Remark {
 pub struct UnopenedModel {
     /// The warning with which a report starts.
     pub warning: Remark,
-    /// Whether a candidate that is not rejected waits for an operator. Up to release 0.6.0, that
-    /// took `examples:`.
+    /// Whether a candidate that is not rejected waits for an operator. It does not at a gate that only
+    /// advises, nor without `examples:` in a record of release 0.6.0.
     pub needs_approval: bool,
 }
 

@@ -109,6 +109,15 @@ fn rejected_model_only_warns_so_that_an_override_accepts_no_setup() {
 }
 
 #[test]
+fn gate_that_only_advises_warns_instead_of_asking() {
+    let mut advice = record(90, 80, Some(80));
+    advice.checks.iter_mut().for_each(|check| check.on_fail = OnFail::Warn);
+    assert!(ask_about(StateFixture::new(), ("", "a"), &mut advice).is_empty());
+    assert_eq!(advice.approval_reason(), None);
+    assert!(advice.remarks[0].is_warning());
+}
+
+#[test]
 fn gate_asks_before_the_cluster_is_finalized_but_records_no_setup() {
     let mut passed = record(90, 80, Some(80));
     assert!(ask_about(StateFixture::at_version(8), ("", "a"), &mut passed).is_empty());
