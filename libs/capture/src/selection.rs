@@ -135,6 +135,7 @@ pub fn select_rows(
     }
 
     sort_requests(&mut requests);
+    let newest_ms = requests.last().map_or(0, |request| request.time_ms);
     let chosen = choose(&requests, range)?;
     if let Some(KeyExclusion { key, of_newer_rows }) = range.exclusion {
         let others = if of_newer_rows { chosen.end..requests.len() } else { 0..chosen.start };
@@ -145,8 +146,10 @@ pub fn select_rows(
     if range.min_score.is_none() {
         let gap = coverage.gaps(range.labels).into_iter().rfind(|gap| gap.overlaps(selection.span));
         match (gap, range.labels) {
-            (Some(gap), None) => return Err(CaptureError::InvalidLabels(gap.to_string())),
-            // With a default label, the gap may be a real fall of the outcome's rate.
+            (Some(gap), None) if gap.contains(newest_ms) => {
+                return Err(CaptureError::InvalidLabels(gap.to_string()));
+            }
+            // No `delay` would fill an older gap. With a default label, the outcome's rate may have fallen.
             (gap, _) => selection.warnings.extend(gap.map(|gap| gap.to_string())),
         }
     }

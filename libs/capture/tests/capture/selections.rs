@@ -152,6 +152,18 @@ fn last_counts_back_from_the_newest_known_label_and_only_defaults_warn() {
 }
 
 #[test]
+fn old_dip_in_labelling_only_warns() {
+    let ids = Vec::from_iter((0..400).map(|number: u64| number.to_string()));
+    let requests = ids.iter().zip(0..).map(|(id, time)| request(id, time, r#"{"x":1}"#));
+    let mut dataset = Dataset::of(&Vec::from_iter(requests));
+    let labels = ids[..100].iter().chain([&ids[150]]).chain(&ids[200..]).map(|id| label(id, "1"));
+    dataset.join_table(None, &Vec::from_iter(labels)).unwrap();
+
+    let (_, warnings) = dataset.select_with_warnings(RowRange::default()).unwrap();
+    assert!(warnings.contains("may not be typical"), "{warnings}");
+}
+
+#[test]
 fn sparse_newest_labels_need_a_delay_and_renamed_fields_warn() {
     let ids = Vec::from_iter((0..200).map(|number: u64| number.to_string()));
     let requests = ids.iter().zip(0..).map(|(id, time)| request(id, time, r#"{"status":"new"}"#));
