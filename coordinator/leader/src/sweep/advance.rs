@@ -77,6 +77,10 @@ fn next_step(
     if let Some(trial) = first_failed {
         return Some(conclude::give_up(summary, trial));
     }
+    // Until now, a trial with all its runs could still have won.
+    if let Some(failure) = conclude::missing_runs_failure(summary) {
+        return Some(failure);
+    }
 
     match state.open_trials(summary.task) {
         0 => new_trials::confirmation_step(summary, slots)

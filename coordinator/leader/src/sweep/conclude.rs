@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 
+use runyard_pipeline::RunsScore;
 use runyard_state::SweepStep;
 use runyard_state::entity::{BestTrial, TaskState};
 use runyard_support::truncate_with_ellipsis;
@@ -42,6 +43,35 @@ pub(super) fn ambiguous_score_failure(summary: &SweepSummary<'_>) -> Option<Swee
             SweepStep::Fail { cause: Cause::Failure, reason }
         })
     })
+}
+
+/// Returns the step that fails the sweep if its best trial's mean lacks runs. A run that failed without a
+/// value is not in its trial's summary, so the other trials tell how many there should be.
+pub(super) fn missing_runs_failure(summary: &SweepSummary<'_>) -> Option<SweepStep> {
+    let metric = &summary.tune.metric;
+    let best = summary.best.as_ref().filter(|_| metric.runs == RunsScore::Mean)?;
+    let count_runs = |trial: &TrialSummary<'_>| {
+        let runs = &trial.task.objective(metric)?.runs;
+        Some((runs.len(), runs.iter().filter(|run| run.is_finished).count()))
+    };
+    let (scored, finished) = count_runs(&best.trial)?;
+    let complete = summary.trials.iter().filter(|trial| trial.score().is_some());
+    let counts: Vec<_> = complete.filter_map(count_runs).collect();
+    let most_scored = counts.iter().map(|(scored, _)| *scored).max()?;
+
+    let fault = if scored < most_scored {
+        format!("has `{}` from only {scored} of {most_scored} runs", metric.name)
+    } else if scored > 1 && counts.iter().any(|(_, others)| *others > finished) {
+        format!("finished only {finished} of its {scored} runs")
+    } else {
+        return None;
+    };
+    let reason = format!(
+        "the best trial {fault}, so its mean is not comparable with the others'; see `runyard logs \
+         '{}'`, and let the script fail when a fold does, or write its own mean to $RUNYARD_METRICS",
+        best.trial.task.key
+    );
+    Some(SweepStep::Fail { cause: Cause::Failure, reason })
 }
 
 /// Describes the fault if at least `trials_min` trials have succeeded and none has reported the metric.

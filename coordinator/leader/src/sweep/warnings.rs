@@ -1,6 +1,5 @@
 //! Describes what makes a sweep's result less certain than it looks.
 
-use runyard_pipeline::RunsScore;
 use runyard_types::states::TrialStatus;
 
 use super::summary::SweepSummary;
@@ -9,8 +8,7 @@ use super::trial::TrialSummary;
 impl SweepSummary<'_> {
     /// Returns the warnings about the result, each with its remedy.
     pub fn warnings(&self) -> Vec<String> {
-        let warnings =
-            [self.missing_runs_warning(), self.tie_warning(), self.confirmation_warning()];
+        let warnings = [self.tie_warning(), self.confirmation_warning()];
         warnings.into_iter().flatten().collect()
     }
 
@@ -40,34 +38,6 @@ impl SweepSummary<'_> {
              that the script reads its hyperparameters, from `args:` or `$RUNYARD_PARAM_NAME`",
             self.count(TrialStatus::Complete),
             self.tune.metric.name
-        ))
-    }
-
-    /// A run that failed without a value is not in its trial's summary, so the other trials tell how
-    /// many there should be.
-    fn missing_runs_warning(&self) -> Option<String> {
-        let metric = &self.tune.metric;
-        let best = self.best.as_ref().filter(|_| metric.runs == RunsScore::Mean)?;
-        let count_runs = |trial: &TrialSummary<'_>| {
-            let runs = &trial.task.objective(metric)?.runs;
-            Some((runs.len(), runs.iter().filter(|run| run.is_finished).count()))
-        };
-        let (scored, finished) = count_runs(&best.trial)?;
-        let complete = self.trials.iter().filter(|trial| trial.score().is_some());
-        let counts: Vec<_> = complete.filter_map(count_runs).collect();
-        let most_scored = counts.iter().map(|(scored, _)| *scored).max()?;
-
-        let fault = if scored < most_scored {
-            format!("has `{}` from only {scored} of {most_scored} runs", metric.name)
-        } else if scored > 1 && counts.iter().any(|(_, others)| *others > finished) {
-            format!("finished only {finished} of its {scored} runs")
-        } else {
-            return None;
-        };
-        Some(format!(
-            "the best trial {fault}, so its mean is not comparable with the others'; see `runyard \
-             logs '{}'`, and let the script fail when a fold does",
-            best.trial.task.key
         ))
     }
 

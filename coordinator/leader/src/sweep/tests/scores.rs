@@ -165,7 +165,7 @@ fn new_settings_avoid_results_without_their_summary() {
 }
 
 #[test]
-fn winner_with_missing_or_unfinished_folds_gets_a_warning() {
+fn winner_with_missing_or_unfinished_folds_fails_the_sweep() {
     for (folds, note, expected) in
         [(1, "only 1 run", "from only 1 of 3 runs"), (3, "mean of 3 runs", "only 0 of its 3 runs")]
     {
@@ -179,6 +179,7 @@ fn winner_with_missing_or_unfinished_folds_gets_a_warning() {
 
         let summary = it.summary();
         assert_eq!(summary.trials[0].score_note(summary.tune), note);
-        assert!(summary.warnings().concat().contains(expected), "{:?}", summary.warnings());
+        assert_eq!(summary.task.state, TaskState::Failed);
+        assert!(summary.task.reason.contains(expected), "{}", summary.task.reason);
     }
 }
