@@ -98,11 +98,12 @@ fn alias_move_does_not_become_final_unasked() {
     for waives_blindly in [false, true] {
         let mut cluster = Cluster::live();
         cluster.require_approval().train("second").approve("m-2/serve").has_live(2);
-        // From version 9 on, the gate would ask first about the move back.
-        cluster.env.state.version = 8;
         // The deployment waits for an approval to follow the alias, so it keeps the next run's model.
-        cluster.override_champion(1).serves(2).waives_blindly = waives_blindly;
-        cluster.push_readme().asks("m-3", "serve").has_alias("champion", "3 pending");
+        cluster.override_champion(1).set_pin("m@champion", false).serves(2);
+        cluster.waives_blindly = waives_blindly;
+        // The gate asks about the weights that the alias was moved back from.
+        cluster.push_readme().approve("m-3/gate");
+        cluster.asks("m-3", "serve").has_alias("champion", "3 pending");
     }
 }
 
