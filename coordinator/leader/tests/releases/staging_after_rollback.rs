@@ -1,7 +1,8 @@
 //! After a rollback in production, staging still has the rolled-back model. Whatever then happens on
 //! staging must leave the alias with production.
 
-use runyard_state::{Command, Rollback};
+use runyard_state::{AddModelVersion, Command, Rollback, VersionContent};
+use runyard_types::Digest;
 
 use crate::cluster::Cluster;
 use crate::team::{name, project, rollback};
@@ -71,10 +72,19 @@ fn failure_returns_the_alias_to_what_the_rollback_is_starting() {
 #[test]
 fn failure_does_not_undo_an_alarm_that_waits_for_a_rollout() {
     let mut cluster = with_staging();
-    // From version 9 on, the pin of the last move would end these rollouts.
-    cluster.env.state.version = 8;
-    cluster.stall("m@4").stall("staging@3 start").override_champion(1).override_champion(3);
-    cluster.raise_alarm().has_alias("champion", "2").override_champion(1);
+    // The alias moves to a higher version, because a move back would pin it and end these rollouts.
+    cluster.apply(Command::AddModelVersion(Box::new(AddModelVersion {
+        project: project(),
+        model: name("m"),
+        content: VersionContent { root: Digest::of(b"imported"), bytes: 1, files: 1 },
+        source: "out/model".into(),
+        notes: Default::default(),
+        alias: None,
+        principal: "ann".into(),
+        task: None,
+    })));
+    cluster.stall("m@4").stall("staging@3 start").override_champion(4).override_champion(3);
+    cluster.raise_alarm().has_alias("champion", "2").override_champion(4);
 
     cluster.fail("staging@3").settle();
 
