@@ -10,13 +10,15 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use self::strata::centred_within_strata;
+use super::diff::stand_ins;
 use super::evaluate::Evidence;
 use super::figures::model_values;
 use super::record::DecisionRecord;
 use super::sample::{ConditionSample, SampleData};
-use super::spec::Stat;
+use super::selection::{Scores, Source};
+use super::spec::{Goal, Stat};
 use crate::results::Table;
-use crate::stats::{group_dependence, serial_dependence};
+use crate::stats::{SampleDesign, group_dependence, serial_dependence};
 
 /// The level of all of a gate's tests together: half of the promised 1%, as they are approximate.
 const LEVEL: f64 = 0.005;
@@ -103,6 +105,37 @@ impl Correlation {
         let p_value = tests.iter().map(|(test, _)| test.p_value * count).fold(1.0, f64::min);
         Some((Self { p_value, ..*first }, cut.clusters(examples, table.len())))
     }
+}
+
+/// Returns whether the candidate's losses on `examples` are correlated, or no example has a score that shows them.
+pub(super) fn may_lose_in_groups(evidence: &Evidence<'_>, examples: &[usize], goal: Goal) -> bool {
+    let Evidence { candidate, baseline: Some(baseline), .. } = evidence else { return true };
+    let [Some(new), Some(old)] = [candidate, baseline].map(|it| merits(it, examples, goal)) else {
+        return true;
+    };
+    let loss = |(new, old): (f64, f64)| {
+        let loss = old - new;
+        if loss.is_finite() && loss > ROUNDING * old.abs() { loss } else { 0.0 }
+    };
+    let losses = Vec::from_iter(new.into_iter().zip(old).map(loss));
+    let (_, influence) = SampleDesign::of(losses.len(), None, None).mean_and_influence(&losses);
+    Correlation::of(candidate.table, baseline.table, examples, &influence).is_some()
+}
+
+/// Returns the score of each example, or one that stands in for a set metric, so that higher is better.
+fn merits(scores: &Scores<'_>, examples: &[usize], goal: Goal) -> Option<Vec<f64>> {
+    let (column, divisor, goal) = match &scores.source {
+        Source::Column(column) => (*column, None, goal),
+        Source::Ratio([column, divisor]) => (*column, Some(*divisor), goal),
+        Source::Set(metric, _) => {
+            let (name, goal) = *stand_ins(metric).first()?;
+            (scores.table.metric(name)?, None, goal)
+        }
+        Source::Grouped(_) => return None,
+    };
+    let sign = if goal == Goal::Max { 1.0 } else { -1.0 };
+    let merit = |at: &usize| sign * column.values[*at] / divisor.map_or(1.0, |it| it.values[*at]);
+    Some(examples.iter().map(merit).collect())
 }
 
 /// A way to cut the examples into clusters. An order lists their positions in the sample.

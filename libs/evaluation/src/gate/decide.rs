@@ -222,14 +222,17 @@ fn correct_for_multiplicity(input: &GateInput<'_>, checks: &mut [CheckRecord], f
     }
 }
 
-/// Returns whether there are undecided checks, and each is undecided about a margin of 0.
+/// Returns whether there are undecided checks, and each is undecided about a margin of 0. If only
+/// guessed clusters leave that undecided, a person must say whether the guess is right.
 fn lacks_only_gain(checks: &[CheckRecord]) -> bool {
     let mut undecided = (checks.iter())
         .filter(|it| it.on_fail == OnFail::Reject && it.verdict == Some(Verdict::Inconclusive))
         .peekable();
     undecided.peek().is_some()
         && undecided.all(|check| {
-            check.comparisons().any(|it| it.verdict == Verdict::Inconclusive && it.bound == 0.0)
+            (check.comparisons())
+                .filter(|it| it.correlation.is_none() || it.clusters.is_none())
+                .any(|it| it.verdict == Verdict::Inconclusive && it.bound == 0.0)
         })
 }
 

@@ -3,7 +3,7 @@
 //! A *cluster* is a group of examples that are not independent. A *slice* holds the examples with
 //! one value in the check's `by` column. An *anchor* is a fixed older model version.
 
-use super::correlation::Correlation;
+use super::correlation::{Correlation, may_lose_in_groups};
 use super::default_method::default_estimator;
 use super::estimator::Estimator;
 use super::named_method::named_estimator;
@@ -186,9 +186,13 @@ impl ConditionSpec<'_> {
         let plain = evaluate(declared, sample);
         let Some((correlation, clusters)) = found else { return plain };
 
-        // A wider interval must not turn a rejection into a verdict that `inconclusive: allow` promotes.
+        // Guessed clusters only take back a pass: `inconclusive: allow` would promote a rejection that they
+        // soften. A margin limits the losses, so gains that come in groups do not count against it.
         let mut record = plain;
-        if matches!(record.verdict, Verdict::Pass | Verdict::Inconclusive) {
+        if record.verdict == Verdict::Pass
+            && (self.bound == 0.0
+                || may_lose_in_groups(evidence, &selection.examples, self.check.goal))
+        {
             let clustered = evaluate(Some(&clusters), sample_with(Some(&clusters)));
             let width =
                 |it: &ConditionRecord| it.high.zip(it.low).map_or(f64::INFINITY, |(a, b)| a - b);

@@ -80,10 +80,8 @@ fn anchor_that_is_the_champion_is_shown_once_unless_its_margin_is_tighter() {
 
 #[test]
 fn examples_that_would_decide_are_those_of_the_first_condition_to_fail() {
-    // Neighbours with the same outcome would count as correlated.
-    let rank = |i: usize| i * 377 % 1000;
-    let champion = Against::Model(side("a", &rows(1000, |i| rank(i) < 100)));
-    let candidate = side("b", &rows(1000, |i| (50..178).contains(&rank(i))));
+    let champion = Against::Model(side("a", &rows(1000, |i| i < 100)));
+    let candidate = side("b", &rows(1000, |i| (50..178).contains(&i)));
     let record = judge(&anchored(), &candidate, &champion, &champion);
 
     let needed =

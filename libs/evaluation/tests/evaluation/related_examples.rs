@@ -1,6 +1,8 @@
 //! Tests the advice about examples that are not independent.
 
-use runyard_evaluation::gate::{Against, CheckSpec, DecisionRecord, Verdict};
+use runyard_evaluation::gate::{
+    Against, CheckSpec, DecisionRecord, GateSpec, Goal, Inconclusive, Verdict,
+};
 
 use crate::gate::{gate, judge, side};
 
@@ -42,7 +44,11 @@ fn compare_stores(
         }));
         side(name, &format!("id,{cluster},q\n{rows}"))
     };
-    let spec = gate([CheckSpec { margin: Some(0.0), ..check() }]);
+    let spec = GateSpec {
+        inconclusive: Inconclusive::Ask,
+        blocks_undecided_gain: true,
+        ..gate([CheckSpec { margin: Some(0.0), ..check() }])
+    };
     judge(&spec, &model("new", 1.0), &Against::Model(model("old", 0.0)))
 }
 
@@ -59,7 +65,11 @@ fn correlated_rows_get_the_clustered_interval() {
         "{}",
         record.summary()
     );
+    assert!(!record.is_rejected(), "the clusters are a guess, so a person decides");
     assert_eq!(outcome(record), (Verdict::Inconclusive, Some(10)));
+    let equal = compare_stores([3.0, -3.0].repeat(5).try_into().expect("ten"), by_store, "row");
+    assert!(equal.is_rejected(), "it is not better with any clusters");
+    assert_eq!(outcome(equal), (Verdict::Inconclusive, None));
     let series = compare_stores(mixed, |i| i.to_string(), "row");
     assert_eq!(outcome(series), (Verdict::Inconclusive, Some(18)));
 
@@ -69,6 +79,44 @@ fn correlated_rows_get_the_clustered_interval() {
     assert_eq!(outcome(worse), (Verdict::Fail, None), "a rejection stands");
     let independent = compare_stores(mixed, by_store, "cluster_id");
     assert_eq!(outcome(independent), (Verdict::Pass, None));
+}
+
+/// Judges by a margin of 0.01 on 10 topics of 100 examples. `wrong` says for the candidate and the champion
+/// which examples they get wrong.
+fn compare_topics(metric: &str, goal: Goal, wrong: [fn(usize) -> bool; 2]) -> DecisionRecord {
+    let model = |name: &str, wrong: fn(usize) -> bool| {
+        let rows = String::from_iter((0..1000).map(|i| {
+            let edits = usize::from(wrong(i));
+            format!("topic{}/{i},{},{},{edits},2\n", i / 100, i % 2, (i + edits) % 2)
+        }));
+        side(name, &format!("id,y_true,y_pred,edits,words\n{rows}"))
+    };
+    let spec = gate([CheckSpec { metric: metric.into(), goal, margin: Some(0.01), ..check() }]);
+    judge(&spec, &model("new", wrong[0]), &Against::Model(model("old", wrong[1])))
+}
+
+#[test]
+fn model_that_is_never_worse_passes_a_margin() {
+    for (metric, goal) in [
+        ("correct", Goal::Max),
+        ("f1", Goal::Max),
+        ("edits", Goal::Min),
+        ("sum(edits)/sum(words)", Goal::Min),
+    ] {
+        let record = compare_topics(metric, goal, [|i| i % 9 == 0, |i| i % 9 == 0 || i < 40]);
+        let condition = &record.checks[0].conditions[0];
+        assert!(condition.correlation.is_some(), "{metric}");
+        assert_eq!((record.verdict, condition.clusters), (Verdict::Pass, None), "{metric}");
+    }
+}
+
+#[test]
+fn margin_gets_the_clustered_interval_only_if_the_losses_are_correlated() {
+    let verdict = |wrong: fn(usize) -> bool| {
+        compare_topics("correct", Goal::Max, [wrong, |i| i < 80]).verdict
+    };
+    assert_eq!(verdict(|i| i % 20 == 0), Verdict::Pass);
+    assert_eq!(verdict(|i| i >= 950), Verdict::Inconclusive);
 }
 
 #[test]
