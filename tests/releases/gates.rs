@@ -75,7 +75,7 @@ pub(crate) fn assert_decisions_recompute(
         again.sources = stored.sources;
         again.differences = stored.differences;
         again.remarks = stored.remarks;
-        // Today's rules may add findings of other kinds, and two notes depend on the interval's method.
+        // Today's rules may add findings of other kinds, and have changed when and how two notes appear.
         let finding_today = |old: &Remark| match old.title.as_str() {
             Remark::CORRELATION | Remark::ONE_SEED => Some(old.clone()),
             title => again.findings.iter().find(|new| new.title == title).cloned(),
@@ -84,21 +84,8 @@ pub(crate) fn assert_decisions_recompute(
         let mut changed = differences(&again, CHANGEABLE);
         // A method that does not resample has no such count.
         changed.retain(|change| !change.starts_with("checks.conditions.resamples "));
-        let mut conditions = again.checks.iter().flat_map(|check| &check.conditions);
-        if conditions.any(|it| it.correlation.is_some() && it.clusters.is_some()) {
-            changed.retain(|change| !follows_from_clusters(change));
-        }
         release.assert_no_differences(&changed);
     }
-}
-
-/// Returns whether a difference is one that the changelog of 0.7.0 lists: correlated rows get the
-/// clustered interval, which may leave a pass undecided.
-fn follows_from_clusters(change: &str) -> bool {
-    change.starts_with("checks.conditions.clusters was null")
-        || change.starts_with("checks.conditions.examples_needed was null")
-        || change.starts_with("checks.conditions.test.")
-        || change.ends_with(r#"verdict was "pass", is "inconclusive""#)
 }
 
 fn side(cluster: &RecordedCluster, record: &SideRecord) -> Side {

@@ -21,7 +21,6 @@ pub(crate) fn assert_predictions_take_labels_and_models_are_published(cluster: &
     assert_eq!(ranker.champion(), 1);
 
     ranker.cli("unpin ranker").exits(0);
-    ranker.widen_margins("ranker-publish.yaml");
     ranker.cli("run -f ranker-publish.yaml -p quality=100 -d").exits(0);
     ranker.wait_succeeded("ranker-3");
     assert_published(cluster, &ranker, 4, "uploaded 100 as version 3");

@@ -66,20 +66,11 @@ impl<'a> Ranker<'a> {
         self.cluster.cli_in(&self.checkout, &self.in_project(arguments))
     }
 
-    /// Gives a pipeline of the checkout version 3 and wide margins, and submits it without waiting.
+    /// Gives a pipeline of the checkout version 3, and submits it without waiting.
     #[track_caller]
     pub(crate) fn upgrade_and_submit(&self, file: &str, flags: &str) {
         set_version_3(&self.checkout.join(file));
-        self.widen_margins(file);
         self.cli(&format!("run -f {file} {flags} -d")).exits(0);
-    }
-
-    /// The recorded tests' wrong answers are neighbours, so a comparison gets the clustered interval.
-    /// That of 200 examples is too wide for their margin. Other rows would change the champion's test.
-    pub(crate) fn widen_margins(&self, file: &str) {
-        let path = self.checkout.join(file);
-        let text = fs_err::read_to_string(&path).expect("a file of the checkout");
-        fs_err::write(path, text.replace("margin: 2pt", "margin: 15pt")).expect("written");
     }
 
     #[track_caller]

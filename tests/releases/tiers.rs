@@ -16,7 +16,6 @@ pub(crate) fn assert_staged_model_goes_to_production(cluster: &RecordedCluster) 
 
     // With another example, the champion is evaluated again, by its recorded `examples:`.
     ranker.edit("test.csv", "customer,left\n", "customer,left\n200,0\n");
-    ranker.widen_margins("ranker-tiers.yaml");
     ranker.cli("run -f ranker-tiers.yaml -p quality=100 --stage gate -d").exits(0);
     ranker.wait_succeeded("ranker-4");
     ranker.assert_compared("ranker-4/gate", "margin", "pass", [1.0, 181.0 / 201.0]);

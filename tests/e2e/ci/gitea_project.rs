@@ -56,9 +56,9 @@ pathlib.Path("model/threshold").write_text("THRESHOLD")
 const EVALUATE: &str = r#"import os, pathlib
 threshold = int(pathlib.Path(os.environ["RUNYARD_INPUT_MODEL"], "threshold").read_text())
 with open("rows.csv", "w") as rows:
-    print("example_id,cluster_id,correct", file=rows)
+    print("example_id,correct", file=rows)
     for number in range(400):
-        print(number, number, int((number >= threshold) == (number >= 200)), sep=",", file=rows)
+        print(number, int((number >= threshold) == (number >= 200)), sep=",", file=rows)
 "#;
 
 pub(super) struct Project {

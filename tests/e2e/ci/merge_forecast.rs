@@ -27,10 +27,10 @@ stages:
     code: [serve.sh]
     deploy: { name: shop, model: app@champion, run: sh serve.sh, rollout: { steps: [100%], hold: 1s } }
 ";
-/// A model is right on as many scattered examples as its skill, or on half with another scaling.
+/// A model is right on the examples up to its skill, or on half of them with another scaling.
 const EVAL: &str = r#"n=$(cat "$RUNYARD_INPUT_MODEL"/sk*)
 [ "$(cat scaling)" = "$(cat "$RUNYARD_INPUT_MODEL"/sc*)" ] || n=100
-(echo id,y_true,y_pred; for i in $(seq 200); do echo e$i,1,$((i * 77 % 200 < n)); done) > rows.csv
+(echo id,y_true,y_pred; for i in $(seq 200); do echo e$i,1,$((i <= n)); done) > rows.csv
 "#;
 const SERVE: &str = r#"exec python3 -S -m http.server "$PORT" --bind "$HOST""#;
 

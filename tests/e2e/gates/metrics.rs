@@ -16,16 +16,16 @@ const MAPPED: &str = "    results:
 ";
 
 /// Returns 1,000 examples. The first 200 are positive, and the model finds `found` of them. It has
-/// 20 false alarms, and crashes on the last `crashes`. Each example is its own cluster.
+/// 20 false alarms, and crashes on the last `crashes`.
 fn rows(found: usize, crashes: usize) -> String {
     let row = |i: usize| {
         let (gold, guess) = (u8::from(i < 200), u8::from(i < found || (200..220).contains(&i)));
         match i < 1000 - crashes {
-            true => format!("c{i},{gold},{guess},,{i}\n"),
-            false => format!("c{i},{gold},,timeout,{i}\n"),
+            true => format!("c{i},{gold},{guess},\n"),
+            false => format!("c{i},{gold},,timeout\n"),
         }
     };
-    format!("customer,gold,guess,crash,cluster_id\n{}", (0..1000).map(row).collect::<String>())
+    format!("customer,gold,guess,crash\n{}", (0..1000).map(row).collect::<String>())
 }
 
 fn f1(found: f64) -> f64 {
