@@ -3,6 +3,7 @@
 use runyard_text::{escape_controls, shorten};
 use serde::{Deserialize, Serialize};
 
+use super::decide::only_advises;
 use super::format;
 use super::input::SinceRelease;
 use super::record::{DecisionRecord, SideRecord};
@@ -101,9 +102,9 @@ impl DecisionRecord {
     /// Returns one line if a gate that would not reject its candidate must wait for an operator. It has
     /// all three scores if the champion scores worse than at its release and the candidate does not pass
     /// against the released results, and then the [`questions`](Self::questions). An
-    /// [unopened model](Self::unopened_model) comes before both.
+    /// [unopened model](Self::unopened_model) comes before both. A gate that only advises never waits.
     pub fn approval_reason(&self) -> Option<String> {
-        if self.is_rejected() {
+        if self.is_rejected() || only_advises(&self.checks) {
             return None;
         }
 

@@ -264,16 +264,19 @@ fn unbounded_first_model(
     (!scores.is_empty()).then(|| (Verdict::Inconclusive, vec![reason]))
 }
 
+pub(super) fn only_advises(checks: &[CheckRecord]) -> bool {
+    !checks.is_empty() && checks.iter().all(|check| check.on_fail == OnFail::Warn)
+}
+
 pub(super) fn overall_verdict(checks: &[CheckRecord]) -> (Verdict, Vec<String>) {
     let deciding_checks = || checks.iter().filter(|check| check.on_fail == OnFail::Reject);
     let verdicts: Vec<Verdict> = deciding_checks().filter_map(|check| check.verdict).collect();
-    let only_advises = !checks.is_empty() && deciding_checks().next().is_none();
-    if verdicts.is_empty() && !only_advises {
+    if verdicts.is_empty() && !only_advises(checks) {
         let reason = "no check can decide the verdict";
         return (Verdict::CannotTest, vec![reason.to_owned()]);
     }
 
-    let verdict = if only_advises { Verdict::Pass } else { Verdict::all(verdicts) };
+    let verdict = if only_advises(checks) { Verdict::Pass } else { Verdict::all(verdicts) };
     let mut reasons = Vec::new();
     for severity in [Verdict::Fail, Verdict::CannotTest, Verdict::Inconclusive] {
         for check in deciding_checks() {

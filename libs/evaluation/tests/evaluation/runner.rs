@@ -1,7 +1,8 @@
 //! Tests verdicts on the results that Runyard's own runner writes.
 
 use runyard_evaluation::gate::{
-    Against, CheckSpec, DecisionRecord, Diff, GateSpec, Remark, Side, UnopenedModel, Verdict,
+    Against, CheckSpec, DecisionRecord, Diff, GateSpec, OnFail, Remark, Side, UnopenedModel,
+    Verdict,
 };
 use runyard_evaluation::results::{Results, ResultsOptions, parse};
 
@@ -74,6 +75,14 @@ fn server_that_fails_far_more_often_than_the_champions_waits() {
         let record = compare(&margin(0.02), runner_side("b", 90, new), runner_side("a", 80, old));
         assert_eq!((record.verdict, record.approval_reason().is_some()), (Verdict::Pass, waits));
     }
+}
+
+#[test]
+fn gate_that_only_advises_warns_of_failures_under_load_and_does_not_wait() {
+    let spec = gate([CheckSpec { margin: Some(0.02), on_fail: OnFail::Warn, ..accuracy() }]);
+    let record = compare(&spec, runner_side("b", 90, 650), runner_side("a", 80, 0));
+    assert_eq!((record.verdict, record.approval_reason()), (Verdict::Pass, None));
+    assert!(record.champion_remarks().iter().any(|it| it.title.contains("fails under load")));
 }
 
 #[test]
