@@ -12,7 +12,7 @@ use runyard_evaluation::gate::{
     BaselineEvaluation, CheckRecord, ConditionKind, DecisionRecord, OnFail, Remark, UnopenedModel,
 };
 use runyard_leader::release::server_setup;
-use runyard_pipeline::{Gate, Risk, Stage};
+use runyard_pipeline::{self as pipeline, Gate, Risk, Stage, StageKind};
 use runyard_state::State;
 use runyard_state::entity::Run;
 use runyard_types::{Digest, encode};
@@ -47,8 +47,24 @@ pub(super) fn find(
     let mut found: Vec<_> = unused.into_iter().chain(missed_bound(record)).collect();
 
     let under_load = record.questions.extract_if(.., |it| it.title == Remark::FIRST_UNDER_LOAD);
+    let is_first = !is_compared_with_champion((state, run), evaluation);
+    let under_load = under_load.filter(|_| is_first);
     found.extend(under_load.map(|it| SetupQuestion::new(Risk::FailuresUnderLoad, it, &server())));
     found
+}
+
+/// Returns whether a gate of `run` that can wait for a person compares `evaluation` with an existing champion.
+fn is_compared_with_champion((state, run): (&State, &Run), evaluation: &Stage) -> bool {
+    run.pipeline.stages.iter().any(|stage| {
+        let StageKind::Gate(gate) = &stage.kind else { return false };
+        let champion = gate.against.as_ref().and_then(|it| state.model_at(&run.project, &it.model));
+        gate.results == evaluation.name
+            && champion.is_some()
+            && gate
+                .checks
+                .values()
+                .any(|it| it.margin.is_some() && it.on_fail == pipeline::OnFail::Reject)
+    })
 }
 
 /// Puts each question into `record`, or a note if it has an answer. Returns the setups that an approval of

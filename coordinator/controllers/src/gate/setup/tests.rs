@@ -91,6 +91,25 @@ fn open_question_makes_the_gate_wait_and_names_its_key() {
 }
 
 #[test]
+fn server_is_not_the_first_if_a_deciding_gate_compares_it_with_a_champion() {
+    let is_compared = |keys: &str| {
+        let mut env = StateFixture::new();
+        env.model();
+        env.submit(&format!(
+            "version: 3\nname: t\nstages:\n  \
+             train: {{ run: x, outputs: {{ model: {{ path: out, type: model }} }} }}\n  \
+             eval: {{ evaluates: {{ model: train.model }}, run: x, results: rows.csv }}\n  \
+             gate: {{ gate: {{ results: eval, {keys}, checks: {{ a: {{ metric: correct, margin: 2pt }} }} }} }}\n"
+        ));
+        let (run, _) = gate_of(&env.state, &env.state.tasks[&task("t-1/gate")]).expect("a gate");
+        is_compared_with_champion((&env.state, run), run.pipeline.stage("eval").expect("a stage"))
+    };
+    assert!(is_compared("against: { model: digits@1 }"));
+    assert!(!is_compared("against: { model: digits@champion }"));
+    assert!(!is_compared("against: { model: digits@1 }, on-fail: warn"));
+}
+
+#[test]
 fn allowed_question_is_a_note() {
     let mut passed = record(90, 80, Some(80));
     assert!(
