@@ -2,6 +2,7 @@
 //!
 //! A model is identified by its source, such as `train.model` or `model://churn@candidate`.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use runyard_types::{Name, StageName};
@@ -9,7 +10,7 @@ use runyard_types::{Name, StageName};
 use super::graph::StageGraph;
 use crate::codes::Code;
 use crate::model::{
-    Gate, ModelAt, ModelRef, OnFail, Promote, RegisterAs, Source, Stage, StageKind,
+    Gate, ModelAt, ModelRef, OnFail, Promote, RegisterAs, Source, Stage, StageKind, Tier,
 };
 use crate::read::{LinkKind, PipelineDraft, ReadContext, StageDraft, StageLink};
 
@@ -40,6 +41,11 @@ pub(super) fn resolve(
         add_needs(stages, &mut graph, index, &promoting, &mut added);
         deployed.push((index, models));
     }
+    // Of two deploy stages with a gate after each, the one that comes first here waits for the other.
+    deployed.sort_by_key(|(index, _)| {
+        let tier = stages[*index].stage.deploy().and_then(|it| it.tier);
+        (tier == Some(Tier::Staging), Reverse(*index))
+    });
 
     let can_reject = |gate: &Gate| gate.checks.values().any(|it| it.on_fail == OnFail::Reject);
     let judges: Vec<_> = (gates().rev().filter(|(_, gate)| can_reject(gate)))

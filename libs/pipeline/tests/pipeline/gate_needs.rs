@@ -82,6 +82,26 @@ fn gate_after_staging_stops_only_production() {
 }
 
 #[test]
+fn deploy_stages_with_a_gate_each_go_by_tier_and_then_by_file_order() {
+    let tested = |name: &str, tier: &str| {
+        format!(
+            "{name}: {{ deploy: {{ name: {name}, tier: {tier}, model: m@champion, run: x }} }}
+  load-{name}: {{ needs: {name}, run: y, results: r.csv }}
+  fast-{name}: {{ gate: {{ results: load-{name}, CHECKS }} }}\n  "
+        )
+    };
+    for (a, b, expected) in [
+        ("staging", "production", ["gate", "fast-a gate"]),
+        ("production", "production", ["gate", "fast-a gate"]),
+        ("production", "staging", ["fast-b gate", "gate"]),
+    ] {
+        let stages = [tested("a", a), tested("b", b)].concat();
+        let pipeline = accepted(&file(stages.trim_end())).pipeline;
+        assert_eq!([needs(&pipeline, "a"), needs(&pipeline, "b")], expected, "{a} {b}");
+    }
+}
+
+#[test]
 fn deploy_stage_needs_the_gates_of_its_inputs_and_of_registered_models() {
     let adapter = "serve: { inputs: { a: 'model://m@champion' }, deploy: { name: m, model: base@1, run: x } }";
     assert_eq!(needs(&accepted(&file(adapter)).pipeline, "serve"), "gate");
