@@ -18,6 +18,8 @@ const COMPUTED_METRICS: &[&str] =
 /// Computed metrics that also take one of [`AVERAGES`].
 const AVERAGED_METRICS: &[&str] = &["f1", "precision", "recall", "roc_auc", "average_precision"];
 const AVERAGES: &[&str] = &["macro", "micro", "weighted"];
+/// Words that name scores which some tools report as shares, and others as percentages.
+const SHARE_WORDS: &[&str] = &["iou", "miou", "dice", "ap", "map", "ndcg", "mrr", "ssim"];
 /// Words that show that a metric is a time.
 const TIME_WORDS: &[&str] = &["latency", "ms", "seconds", "duration"];
 /// Parts of a known cost's name that show the same, as in `latencyMs`.
@@ -31,7 +33,7 @@ pub(super) fn check(cx: &mut ReadContext<'_>, stage: &StageDraft, gate: &Gate) {
             && !check.is_relative
         {
             let span = stage.check_key_span(name, "margin");
-            check_margin_unit(cx, &span, margin, &check.metric);
+            check_margin_unit(cx, &span, margin, check);
             check_points_fit_bounds(cx, &span, margin, check);
         }
     }
@@ -46,6 +48,15 @@ pub(super) fn check(cx: &mut ReadContext<'_>, stage: &StageDraft, gate: &Gate) {
 /// Returns whether the metric is known to be a proportion between 0 and 1, such as accuracy.
 pub(super) fn is_share(metric: &str) -> bool {
     KnownMetric::of(metric).is_some_and(|properties| properties.is_share)
+}
+
+/// Returns whether the name or the bounds of `check` suggest a metric between 0 and 1.
+fn seems_share(check: &Check) -> bool {
+    let name = check.metric.to_lowercase();
+    let is_named = name.split(|it: char| !it.is_alphabetic()).any(|it| SHARE_WORDS.contains(&it));
+    let is_bounded = check.min.is_some_and(|min| min > 0.0 && min < 1.0);
+    let exceeds_one = check.min.into_iter().chain(check.max).any(|bound| bound > 1.0);
+    is_share(&check.metric) || (check.goal == Goal::Max && (is_named || is_bounded) && !exceeds_one)
 }
 
 fn check_spelling(cx: &mut ReadContext<'_>, stage: &StageDraft, name: &Name, check: &Check) {
@@ -201,8 +212,9 @@ fn check_points_fit_bounds(
 }
 
 /// Reports a margin that was probably meant in another unit.
-fn check_margin_unit(cx: &mut ReadContext<'_>, span: &Range<usize>, margin: f64, metric: &str) {
-    if margin >= 1.0 && is_share(metric) && lacks_unit(cx, span) {
+fn check_margin_unit(cx: &mut ReadContext<'_>, span: &Range<usize>, margin: f64, check: &Check) {
+    let metric = check.metric.as_str();
+    if margin >= 1.0 && seems_share(check) && lacks_unit(cx, span) {
         let message = format!(
             "a margin of {margin} lets any model pass if `{}` lies between 0 and 1",
             excerpt(metric)
@@ -225,9 +237,8 @@ fn check_margin_unit(cx: &mut ReadContext<'_>, span: &Range<usize>, margin: f64,
 /// Checks the anchor's one margin against every metric that it applies to. The anchor is a fixed
 /// model that a gate compares with in addition to the champion.
 fn check_anchor_unit(cx: &mut ReadContext<'_>, span: &Range<usize>, anchor: &Anchor, gate: &Gate) {
-    let margin_checks = gate.checks.values().filter(|check| check.has_absolute_margin());
-    let mut metrics = margin_checks.map(|check| check.metric.as_str());
-    let Some(first_metric) = metrics.next() else {
+    let mut checks = gate.checks.values().filter(|check| check.has_absolute_margin());
+    let Some(first) = checks.next() else {
         if gate.checks.values().any(|check| check.is_relative) {
             let message = "the anchor applies to no check, because all margins are relative";
             cx.error(Code::KeyOutOfPlace, span, message);
@@ -236,19 +247,20 @@ fn check_anchor_unit(cx: &mut ReadContext<'_>, span: &Range<usize>, anchor: &Anc
         return;
     };
 
-    let share = metrics.clone().chain([first_metric]).find(|metric| is_share(metric));
+    let share = checks.clone().chain([first]).find(|check| seems_share(check));
     if anchor.margin >= 1.0
         && let Some(share) = share
     {
         return check_margin_unit(cx, span, anchor.margin, share);
     }
-    let other_metric = metrics.find(|other_metric| {
+    let first_metric = first.metric.as_str();
+    let other_metric = checks.map(|check| check.metric.as_str()).find(|other_metric| {
         *other_metric != first_metric && !(is_share(first_metric) && is_share(other_metric))
     });
     // A margin of 0 means the same in every unit.
     let other_metric = match other_metric {
         Some(metric) if anchor.margin > 0.0 => metric,
-        _ => return check_margin_unit(cx, span, anchor.margin, first_metric),
+        _ => return check_margin_unit(cx, span, anchor.margin, first),
     };
 
     let message = format!(

@@ -63,6 +63,8 @@ fn ordinary_checks_have_no_findings() {
         "log_loss, margin: 1",
         "size, max: 9, margin: 2",
         "accuracy, margin: 200pt",
+        "reward, min: 0.5, margin: 200pt",
+        "mAP, min: 30, margin: 2",
         "bleu, goal: max, margin: 2",
         "bleu, goal: max, min: 25%, margin: 1pt",
         "f2_macro, min: 0.5",
@@ -126,6 +128,8 @@ fn slips_that_would_pass_a_worse_model_are_refused() {
         ("size, min: 1, max: 9, margin: 2", "RY0107", "`goal: min`"),
         ("namedScores.latency, margin: 0.1", "RY0107", "which way is better"),
         ("correct, margin: 1", "RY0113", "`1pt`"),
+        ("overlap, min: 0.7, margin: 2", "RY0113", "`2pt`"),
+        ("val/mIoU, goal: max, margin: 2", "RY0113", "`2pt`"),
         ("ece, max: 5", "RY0113", "`max: 5%`"),
     ] {
         assert_finding(&compared(check), &format!("error[{code}]"), part);
