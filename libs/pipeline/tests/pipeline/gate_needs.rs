@@ -161,6 +161,33 @@ fn only_the_flag_only_leaves_out_a_second_gate() {
     assert!(!has_safety(Selection { only: name("gate"), ..none() }));
 }
 
+#[test]
+fn from_brings_every_gate_of_the_model_and_no_other() {
+    let second = with_safety(EVALUATES, "");
+    let after = |source: &str, need: &str| {
+        source.replace("  gate: { gate", &format!("  gate: {{ needs: {need}, gate"))
+    };
+    let other = "evaluates: { model: train.other }";
+    let unpromoted = second
+        .replace(", promote: { to: m@champion }", "")
+        .replace("model: out,", "model: { path: out, register: m },");
+    let before_training = with_safety("results: r.csv", "")
+        .replace("  train: { run", "  train: { needs: safety, run");
+
+    for (source, is_selected) in [
+        (after(&second, "report") + "  report: { needs: safety, run: z }\n", true),
+        (after(&with_safety(EVALUATES, "promote: { to: m@safe }"), "safety"), true),
+        (unpromoted, true),
+        (after(&with_safety(other, "promote: { to: n@safe }"), "safety"), false),
+        (before_training, false),
+    ] {
+        let selection = Selection { from: vec!["eval".to_owned()], ..Selection::default() };
+        let selected = select_with_gates(&accepted(&source).pipeline, &selection).expect("known");
+        let found = ["safety", "probe"].map(|name| selected.iter().any(|it| it.as_str() == name));
+        assert_eq!(found, [is_selected; 2], "{source}");
+    }
+}
+
 const REGIONS: &str = "eu: { deploy: { name: eu, tier: production, model: m@champion, run: x } }
   us: { needs: eu, deploy: { name: us, model: m@champion, run: x } }";
 
