@@ -7,10 +7,15 @@ use std::collections::BTreeSet;
 
 use runyard_types::{KnownMetric, StageName};
 
+use crate::codes::Code;
+use crate::diagnostic::excerpt;
+use crate::read::context::ReadContext;
 use crate::yaml::{MapEntry, YamlNode, YamlValue};
 
 /// Completes the gates among `stages`.
-pub(super) fn complete_gates(stages: &mut [(StageName, MapEntry)]) {
+pub(super) fn complete_gates(cx: &mut ReadContext<'_>, stages: &mut [(StageName, MapEntry)]) {
+    let served: BTreeSet<String> =
+        stages.iter().flat_map(|(_, it)| served_aliases(&it.node)).collect();
     let is_evaluation = |node: &YamlNode| node.get("evaluates").or(node.get("results")).is_some();
     let evaluations: Vec<MapEntry> =
         stages.iter().filter(|(_, it)| is_evaluation(&it.node)).map(|(_, it)| it.clone()).collect();
@@ -38,6 +43,8 @@ pub(super) fn complete_gates(stages: &mut [(StageName, MapEntry)]) {
         promotions.extend(model.zip(alias));
     }
 
+    let targets: BTreeSet<&String> = promotions.iter().map(|(_, alias)| alias).collect();
+    let unpromoted: Vec<&String> = served.iter().filter(|it| !targets.contains(it)).collect();
     for gate in gates {
         let model = evaluation_of(gate).and_then(evaluated_model);
         let aliases: Vec<&str> = match gate.get("promote") {
@@ -52,11 +59,46 @@ pub(super) fn complete_gates(stages: &mut [(StageName, MapEntry)]) {
         let mut checks = gate.get("checks").into_iter().flat_map(YamlNode::entries);
         let has_margin = checks.any(|check| check.node.get("margin").is_some());
         match gate.get_mut("against") {
-            Some(against) if against.get("results").is_none() => add(against, "model", &alias),
+            Some(against) if lacks_baseline(against) => add(against, "model", &alias),
             None if has_margin => add(gate, "against", &alias),
-            Some(_) | None => {}
+            Some(_) | None => continue,
+        }
+
+        // A misspelt `to` has no champion, so every model would pass as the first.
+        if let Some(to) = gate.get("promote").and_then(|it| it.get("to"))
+            && !served.contains(&alias)
+            && let Some(other) = unpromoted.iter().find(|it| share_name_or_alias(it, &alias))
+        {
+            let (alias, other) = (excerpt(&alias), excerpt(other));
+            let message =
+                format!("the gate promotes to `{alias}`, but the file deploys `{other}` instead");
+            cx.error(Code::BadReference, &to.span, message);
+            cx.help(
+                "correct one of them; if both are right, name the gate's baseline with `against`",
+            );
         }
     }
+}
+
+fn lacks_baseline(against: &YamlNode) -> bool {
+    matches!(against.value, YamlValue::Map(_))
+        && against.get("results").or(against.get("model")).is_none()
+}
+
+/// Returns the aliases, such as `pets@champion`, that `stage` deploys as its `model` or under `inputs`.
+fn served_aliases(stage: &YamlNode) -> Vec<String> {
+    let Some(deploy) = stage.get("deploy") else { return Vec::new() };
+    let inputs = stage.get("inputs").into_iter().flat_map(YamlNode::entries);
+    let sources = inputs.filter_map(|it| it.node.get("from").unwrap_or(&it.node).text());
+    let models = sources.filter_map(|source| source.strip_prefix("model://"));
+    (models.chain(deploy.get("model").and_then(YamlNode::text)))
+        .filter(|model| model.split_once('@').is_some_and(|(_, at)| at.parse::<u64>().is_err()))
+        .map(str::to_owned)
+        .collect()
+}
+
+fn share_name_or_alias(left: &str, right: &str) -> bool {
+    left.split('@').zip(right.split('@')).any(|(left, right)| left == right)
 }
 
 /// Gives each check its name as its `metric`, unless that name may only be a label for the metric of the

@@ -82,7 +82,7 @@ pub(crate) fn read_root(cx: &mut ReadContext<'_>, trees: &FileTrees) -> Pipeline
     let mut stage_maps = Vec::from_iter(own_stages);
     stage_maps.extend(trees.imported.iter().filter_map(|(_, root)| read_imported_root(cx, root)));
     let mut entries = stage_entries(cx, &stage_maps);
-    super::implied_keys::complete_gates(&mut entries);
+    super::implied_keys::complete_gates(cx, &mut entries);
     for (name, entry) in entries {
         let mut stage = stage::read_stage(cx, name, &entry, &defaults);
         stage.stage.imported_files = trees.imported.iter().map(|(path, _)| path.clone()).collect();

@@ -1,6 +1,6 @@
 //! Tests the keys that a gate or an evaluation may leave out.
 
-use crate::common::{accepted, refused, rendered, with_stages};
+use crate::common::{accepted, only, refused, rendered, with_stages};
 
 const FULL: &str = r#"  train: { run: x, outputs: { model: out } }
   eval:
@@ -74,5 +74,21 @@ fn key_with_several_readings_or_none_is_required() {
         let source = with_stages(&source);
         let found = rendered(&source, &refused(&source));
         assert!(found.contains(help), "{found}");
+    }
+}
+
+#[test]
+fn implied_baseline_is_refused_if_the_file_deploys_a_similar_alias_instead() {
+    let file = |stages: &str, to: &str, served: &str| {
+        let stages = stages.replace("to: m@champion", &format!("to: {to}"));
+        with_stages(&format!("{stages}  s: {{ deploy: {{ name: s, model: {served}, run: x }} }}\n"))
+    };
+    for to in ["m@champoin", "mm@champion"] {
+        let found = only(&file(&shortest(), to, "m@champion"));
+        assert!(found.ends_with("but the file deploys `m@champion` instead"), "{found}");
+        accepted(&file(FULL, to, "m@champion"));
+    }
+    for served in ["m@champion", "m@3", "judge@live"] {
+        accepted(&file(&shortest(), "m@champion", served));
     }
 }
