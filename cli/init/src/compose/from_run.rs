@@ -31,8 +31,8 @@ const TRAIN_STAGE: &str = "train";
 /// The keys of the run's stage that every stage needs.
 const SHARED_KEYS: [&str; 3] = ["python", "image", "env"];
 const EXAMPLE_TEST_DATA: &str = "data/val";
-const RETRAINING_NOTE: &str = "every edit trains again, even one of the server or the test: to avoid that, add \
-    the files that training does not read to `code-exclude:` in the stage `train`";
+const RETRAINING_NOTE: &str = "an edit of code that training does not read, such as a server, trains again: \
+    to avoid that, add those files to `code-exclude:` in the stage `train`";
 const METRICS_SHOWN_MAX: usize = 20;
 
 /// Returns the pipeline, and the name and text of the environment file that it needs.
@@ -109,10 +109,10 @@ pub(crate) fn compose(
     gaps.extend(tests().flat_map(|test| test.gaps.clone()).chain(server_gaps));
     let mut notes = server.notes;
     notes.extend(outputs.model_note);
-    notes.push(RETRAINING_NOTE.into());
     notes.extend(test_data.notes.iter().cloned());
     let holdout_notes = options.holdout_data.iter().flat_map(|data| &data.notes);
     notes.extend(holdout_notes.map(|note| format!("holdout: {note}")));
+    notes.extend(options.test_data.is_some().then(|| RETRAINING_NOTE.to_owned()));
     notes.extend(job.notes);
     let pipeline = GeneratedPipeline { text, notes, gaps, imported_stages: Vec::new() };
     Ok((pipeline, environment_file))

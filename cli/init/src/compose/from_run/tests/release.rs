@@ -327,6 +327,17 @@ fn three_remarks_are_printed_and_the_file_has_the_others() {
     let (printed, unprinted) = generated.printed_remarks();
     assert!(printed.len() == 3 && printed[0].starts_with("train: training writes `scores.txt`"));
     assert_eq!((unprinted, generated.text.matches("\n# Note: ").count()), (3, 3));
-    assert!(generated.text.contains("# Note: every edit trains again"), "{}", generated.text);
+    assert!(generated.text.contains("# Note: an edit of code that"), "{}", generated.text);
     assert!(generated.gaps.iter().all(|gap| !gap.is_blocking));
+}
+
+#[test]
+fn note_on_retraining_follows_those_on_the_test_and_needs_a_test() {
+    let run = observed("test.csv", "m.pkl");
+    let mut options = options(Some(SERVER), "test.csv", "");
+    options.test_data.as_mut().expect("is set").notes = strings("examples classes");
+    let notes = release(&run, &options).expect("fits").0.notes;
+    assert_eq!(notes[1..4], ["examples", "classes", RETRAINING_NOTE]);
+
+    assert!(generate(&run).0.notes.iter().all(|note| note != RETRAINING_NOTE));
 }
