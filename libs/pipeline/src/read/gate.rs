@@ -13,7 +13,7 @@ use crate::model::{
 use crate::read::context::{MapFields, MapShape, ReadContext};
 use crate::read::data::{read_model_ref, read_output_ref};
 use crate::read::draft::{LinkKind, StageDraft, StageLink, StagePart};
-use crate::read::gate_check::{read_check, read_margin};
+use crate::read::gate_check::{read_check, read_margin, read_on_fail};
 use crate::schema;
 use crate::yaml::{YamlNode, YamlValue};
 
@@ -48,10 +48,12 @@ pub(crate) fn read_gate(
     });
 
     let has_baseline = fields.get("against").is_some();
-    let mut checks =
-        fields.require(cx, "checks").map(|node| read_checks(cx, node, has_baseline, draft));
-    if let Some(checks) = &mut checks {
-        read_on_fail(cx, fields, checks, draft);
+    let on_fail = read_on_fail(cx, fields).unwrap_or_default();
+    let checks = fields
+        .require(cx, "checks")
+        .map(|node| read_checks(cx, node, has_baseline, on_fail, draft));
+    if let Some(checks) = &checks {
+        check_advising_gate(cx, fields, checks);
     }
     let baseline = fields.get("against").and_then(|node| {
         draft.spans.insert(StagePart::Against, node.span.clone());
@@ -114,11 +116,12 @@ fn read_checks(
     cx: &mut ReadContext<'_>,
     node: &YamlNode,
     has_baseline: bool,
+    on_fail: OnFail,
     draft: &mut StageDraft,
 ) -> BTreeMap<Name, Check> {
     let mut checks = BTreeMap::new();
     for (name, entry) in cx.named_entries(node, "`checks`", Name::new) {
-        if let Some(check) = read_check(cx, &name, &entry.node, has_baseline, draft) {
+        if let Some(check) = read_check(cx, &name, &entry.node, has_baseline, on_fail, draft) {
             checks.insert(name, check);
         }
     }
@@ -129,22 +132,12 @@ fn read_checks(
     checks
 }
 
-/// Applies the gate's own `on-fail:` to its checks. A gate whose checks all warn only advises.
-fn read_on_fail(
+/// Rejects `promote` and `holdout` in a gate that only advises, because all its checks warn.
+fn check_advising_gate(
     cx: &mut ReadContext<'_>,
     fields: MapFields<'_>,
-    checks: &mut BTreeMap<Name, Check>,
-    draft: &StageDraft,
+    checks: &BTreeMap<Name, Check>,
 ) {
-    const CHOICES: &[(&str, OnFail)] = &[("reject", OnFail::Reject), ("warn", OnFail::Warn)];
-
-    let on_fail = fields.get("on-fail").and_then(|node| cx.choice(node, "`on-fail`", CHOICES));
-    for (name, check) in checks.iter_mut() {
-        if !draft.spans.contains_key(&StagePart::CheckKey(name.clone(), "on-fail")) {
-            check.on_fail = on_fail.unwrap_or_default();
-        }
-    }
-
     // An earlier error may be that of a check that rejects.
     if let Some(entry) = fields.entry("promote").or(fields.entry("holdout"))
         && checks.values().all(|check| check.on_fail == OnFail::Warn)

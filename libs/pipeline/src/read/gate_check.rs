@@ -29,12 +29,13 @@ const ALPHA_DEFAULT: f64 = 0.05;
 
 const CHECK: MapShape = MapShape::new("a check", schema::gate::Check::KEYS);
 
-/// Parses a check. `has_baseline` says whether the gate has a baseline model.
+/// Parses a check. `has_baseline` says whether the gate has a baseline model, and `on_fail` is its default.
 pub(super) fn read_check(
     cx: &mut ReadContext<'_>,
     name: &Name,
     node: &YamlNode,
     has_baseline: bool,
+    on_fail: OnFail,
     draft: &mut StageDraft,
 ) -> Option<Check> {
     let fields = cx.fields(node, &CHECK)?;
@@ -72,9 +73,7 @@ pub(super) fn read_check(
     }
 
     let alpha = fields.get("alpha").map_or(Some(ALPHA_DEFAULT), |node| read_alpha(cx, node));
-    let on_fail = fields.get("on-fail").and_then(|node| {
-        cx.choice(node, "`on-fail`", &[("reject", OnFail::Reject), ("warn", OnFail::Warn)])
-    });
+    let on_fail = read_on_fail(cx, fields).unwrap_or(on_fail);
     let method = fields.get("method").and_then(|node| {
         let choices: Vec<_> = METHODS.iter().map(|method| (*method, *method)).collect();
         cx.choice(node, "`method`", &choices)
@@ -92,8 +91,14 @@ pub(super) fn read_check(
         by: fields.get("by").and_then(|node| cx.non_blank(node, "`by`")).map(str::to_owned),
         alpha: alpha?,
         method: method.map(str::to_owned),
-        on_fail: on_fail.unwrap_or_default(),
+        on_fail,
     })
+}
+
+/// Parses the `on-fail:` of a gate or a check.
+pub(super) fn read_on_fail(cx: &mut ReadContext<'_>, fields: MapFields<'_>) -> Option<OnFail> {
+    let node = fields.get("on-fail")?;
+    cx.choice(node, "`on-fail`", &[("reject", OnFail::Reject), ("warn", OnFail::Warn)])
 }
 
 /// Returns the direction of a check without `goal`.

@@ -43,7 +43,7 @@ pub(super) fn read_sweep(cx: &mut ReadContext<'_>, fields: MapFields<'_>, draft:
     let Some(entry) = fields.entry("tune") else { return };
     draft.spans.insert(StagePart::Tune, entry.key_span.clone());
     draft.stage.needs_single_run =
-        value_of(&entry.node, "metric").and_then(|metric| value_of(metric, "runs")).is_none();
+        entry.node.get("metric").and_then(|metric| metric.get("runs")).is_none();
 
     const EVALUATE_HELP: &str = "evaluate the best trial in a later stage: `evaluates: { model: \
                             SWEEP.best.model }`";
@@ -141,11 +141,6 @@ pub(crate) fn read_tune(
         tune.start_with = start_with::read_start_with(cx, node, &tune);
     }
     Some(tune)
-}
-
-fn value_of<'n>(map: &'n YamlNode, key: &str) -> Option<&'n YamlNode> {
-    let YamlValue::Map(entries) = &map.value else { return None };
-    entries.iter().find(|entry| entry.key == key).map(|entry| &entry.node)
 }
 
 fn read_metric(cx: &mut ReadContext<'_>, tune_fields: MapFields<'_>) -> Option<TuneMetric> {
