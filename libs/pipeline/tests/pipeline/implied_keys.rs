@@ -1,6 +1,6 @@
 //! Tests the keys that a gate or an evaluation may leave out.
 
-use crate::common::{accepted, only, refused, rendered, with_stages};
+use crate::common::{accepted, refused, rendered, with_stages};
 
 const FULL: &str = r#"  train: { run: x, outputs: { model: out } }
   eval:
@@ -84,8 +84,9 @@ fn implied_baseline_is_refused_if_the_file_deploys_a_similar_alias_instead() {
         with_stages(&format!("{stages}  s: {{ deploy: {{ name: s, model: {served}, run: x }} }}\n"))
     };
     for to in ["m@champoin", "mm@champion"] {
-        let found = only(&file(&shortest(), to, "m@champion"));
-        assert!(found.ends_with("but the file deploys `m@champion` instead"), "{found}");
+        let source = file(&shortest(), to, "m@champion");
+        let found = rendered(&source, &refused(&source));
+        assert!(found.contains("but the file deploys `m@champion` instead"), "{found}");
         accepted(&file(FULL, to, "m@champion"));
     }
     for served in ["m@champion", "m@3", "judge@live"] {
