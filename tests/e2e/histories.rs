@@ -21,7 +21,6 @@ fn oracle_tells_breaches_from_what_the_team_chose() {
 }
 
 #[test]
-#[ignore = "long: `.ci/full histories` plays more and longer histories"]
 fn generated_history_keeps_the_five_guarantees() {
     if runyard_testkit::skip_without(&["bash", "git"]) {
         return;

@@ -70,6 +70,21 @@ fn model_that_passes_against_both_regions_needs_no_person() {
 }
 
 #[test]
+fn release_is_an_anchor_as_soon_as_one_region_serves_it() {
+    let anchor = |cluster: &Cluster| {
+        let anchor = cluster.env.state.automatic_anchor(&project(), &name("m@champion"), None);
+        anchor.expect("an anchor").version
+    };
+    let mut cluster = Cluster::new();
+    cluster.add_region("serve").declare_production().train("first");
+
+    cluster.stall("m@2").stall("us@2").train("second").serves(1);
+    assert_eq!(anchor(&cluster), 1);
+    cluster.resume("m@2").serves(2).serves_in_us(1);
+    assert_eq!(anchor(&cluster), 2);
+}
+
+#[test]
 fn difference_names_what_each_region_serves() {
     let text = "the production deployments of m@champion differ: m serves m@2 from m-2, us serves m@1 from m-1";
     assert_eq!(split("gate").difference().as_deref(), Some(text));

@@ -3,7 +3,7 @@
 use runyard_pipeline_model::{ModelAt, ModelRef};
 use runyard_types::ProjectName;
 
-use crate::entity::{AnchoredCheck, AutomaticAnchor, CheckAnchor, ReleaseEvaluation};
+use crate::entity::{AnchoredCheck, AutomaticAnchor, CheckAnchor, Release, ReleaseEvaluation};
 use crate::state::State;
 
 impl State {
@@ -42,7 +42,8 @@ impl State {
         evaluation.is_none_or(|it| it.anchor_of(check).is_none())
     }
 
-    /// Returns the version that is live under the alias, and the evaluation of its release.
+    /// Returns the version that is live under the alias, and the evaluation of its release. One region is
+    /// enough, or it could decay while another waits for an approval.
     fn live_evaluation(
         &self,
         project: &ProjectName,
@@ -51,7 +52,13 @@ impl State {
         let ModelAt::Alias(alias) = &champion.at else { return None };
         let key = (project, &champion.name, alias);
         let targets = self.alias_targets(key);
-        let live = targets.settled.as_ref().or(targets.current())?;
+        let is_served = |release: &Release| {
+            let serving = self.deployments_in(project).filter_map(|it| it.restored_or_serving());
+            (serving.filter(|it| !it.is_staging()).filter_map(|it| self.release_of(project, it)))
+                .any(|it| it.number == release.number && it.model == release.model)
+        };
+        let served = targets.pending.iter().rfind(|it| self.holder(key, it).is_some_and(is_served));
+        let live = served.or(targets.settled.as_ref()).or(targets.current())?;
         Some((live.version, self.holder(key, live).and_then(|it| it.evaluation.as_deref())))
     }
 }
