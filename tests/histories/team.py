@@ -269,7 +269,11 @@ class Team:
 
         def new_run() -> str | None:
             self.shell.query("runyard", "repos", "poll", "ml")
-            return next((name for name, run in self.cluster.list_runs().items() if is_awaited(run)), None)
+            found = next((name for name, run in self.cluster.list_runs().items() if is_awaited(run)), None)
+            # A misspelled baseline is refused only once there is a champion.
+            if found is None and project.slip:
+                self._require_plan()
+            return found
 
         name = self.shell.wait_for(f"a new run ({kind})", new_run)
         self.shell.lines.append(f"wait_until has_started {name}")

@@ -171,8 +171,8 @@ fn evaluation_in_a_container_reaches_a_server_with_its_own_network() {
     // This server answers from the code snapshot.
     write_files(&folder, &[("runyard.yaml", &pipeline.replace("-h \"$RUNYARD_MODEL\"", "-h ."))]);
     cluster.cli(&folder, &["run", "--wait", "--no-promote"]).exits(8);
-    let is_reported = ["shop-1", "shop-2"].map(|run| {
-        cluster.cli(&folder, &["gate", "show", run]).exits(0).stdout.contains("opened no file")
+    let is_reported = [("shop-1", 0), ("shop-2", 8)].map(|(run, code)| {
+        cluster.cli(&folder, &["gate", "show", run]).exits(code).stdout.contains("opened no file")
     });
     assert_eq!(is_reported, [false, true]);
     assert_eq!(podman.containers(), Vec::<String>::new());

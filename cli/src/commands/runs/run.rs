@@ -160,7 +160,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     }
 
     let shows_logs = !args.wait && !env.printer.is_machine_readable();
-    let ends_at_question = args.wait && args.timeout.is_none() && !env.printer.is_attended();
+    let ends_at_question = args.timeout.is_none() && !env.printer.is_attended();
     let view = attach::RunView { shows_logs, ends_at_question, file: file.as_ref() };
     let mut latest = None;
     let attached = attach::attach(&client, env, &progress, &run, view, args.timeout, &mut latest);

@@ -102,7 +102,11 @@ fn nothing_to_approve(state: &State, run: &Run) -> Status {
              --reason TEXT`",
             gate.key
         ),
-        (None, None, _) => "it was not started by a pull request".to_owned(),
+        (None, None, _) if run.policy.experiment.is_some() => {
+            "it is an experiment; to release its code, merge it or use `runyard run --release`"
+                .to_owned()
+        }
+        (None, None, _) => "it waits for nobody".to_owned(),
         (None, Some(_), Some(user)) => format!("{user} has already approved its changed gates"),
         (None, Some(pull_request), None) if state.current_commit_check(run).is_none() => format!(
             "it is not the current run of open pull request #{}; approve the run that the pull \

@@ -176,7 +176,7 @@ async fn run_started_by_hand_has_nothing_to_approve() {
     let service = RepositoriesService::new(server.ctx.clone());
     let error = service.approve_run(server.request(request)).await.expect_err("refused");
     assert_eq!(error.code(), Code::FailedPrecondition);
-    assert!(error.message().ends_with("not started by a pull request"), "{error}");
+    assert!(error.message().ends_with("it waits for nobody"), "{error}");
 }
 
 #[tokio::test]
