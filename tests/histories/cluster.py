@@ -38,6 +38,7 @@ class RunStatus:
     question: Question | None
     command: str  # The command that says yes to the question.
     explanation: str
+    report: str  # That of the gate which has stopped the run.
 
     @property
     def has_ended(self) -> bool:
@@ -167,6 +168,7 @@ class Cluster:
             question=read_question(prompt, versions, pins) if prompt else None,
             command=prompt.command if prompt else "",
             explanation=explanation,
+            report=prompt.report if prompt else "",
         )
 
     def _read_prompt(self, run: Json, deployments: dict[str, Json]) -> tuple[Prompt | None, str]:

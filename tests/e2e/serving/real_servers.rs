@@ -121,6 +121,7 @@ impl RealServer {
             self.shop.wait_until("the old replicas", |shown| ready_replicas(shown).len() == 2);
         assert_eq!(restored["serving_revision"], 2, "{behaviour}");
         SteadyTraffic::start(self.shop.gateway(), invoke).assert_none_failed(behaviour);
+        self.shop.cli(&["unpin", "shop", "--yes"]).exits(0);
     }
 }
 

@@ -78,10 +78,12 @@ fn release_is_an_anchor_as_soon_as_one_region_serves_it() {
     let mut cluster = Cluster::new();
     cluster.add_region("serve").declare_production().train("first");
 
-    cluster.stall("m-2/serve").stall("m-2/us").train("second").serves(1);
+    cluster.stall("m@2 start").stall("us@2 start").train("second").serves(1);
     assert_eq!(anchor(&cluster), 1);
-    cluster.resume("m-2/serve").serves(2).serves_in_us(1);
+    cluster.resume("m@2 start").serves(2).serves_in_us(1);
     assert_eq!(anchor(&cluster), 2);
+
+    assert_eq!(anchor(&split("serve")), 1, "a release that has failed is none");
 }
 
 #[test]

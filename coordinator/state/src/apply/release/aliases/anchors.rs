@@ -3,7 +3,9 @@
 use runyard_pipeline_model::{ModelAt, ModelRef};
 use runyard_types::ProjectName;
 
-use crate::entity::{AnchoredCheck, AutomaticAnchor, CheckAnchor, Release, ReleaseEvaluation};
+use crate::entity::{
+    AnchoredCheck, AutomaticAnchor, CheckAnchor, ReleaseEvaluation, ReleaseOutcome,
+};
 use crate::state::State;
 
 impl State {
@@ -43,7 +45,7 @@ impl State {
     }
 
     /// Returns the version that is live under the alias, and the evaluation of its release. One region is
-    /// enough, or it could decay while another waits for an approval.
+    /// enough, or it could decay while each release is superseded before another region approves it.
     fn live_evaluation(
         &self,
         project: &ProjectName,
@@ -52,13 +54,19 @@ impl State {
         let ModelAt::Alias(alias) = &champion.at else { return None };
         let key = (project, &champion.name, alias);
         let targets = self.alias_targets(key);
-        let is_served = |release: &Release| {
-            let serving = self.deployments_in(project).filter_map(|it| it.restored_or_serving());
-            (serving.filter(|it| !it.is_staging()).filter_map(|it| self.release_of(project, it)))
-                .any(|it| it.number == release.number && it.model == release.model)
-        };
-        let served = targets.pending.iter().rfind(|it| self.holder(key, it).is_some_and(is_served));
-        let live = served.or(targets.settled.as_ref()).or(targets.current())?;
-        Some((live.version, self.holder(key, live).and_then(|it| it.evaluation.as_deref())))
+        let live = targets.settled.as_ref().or(targets.current())?;
+        let holder = self.holder(key, live);
+
+        let serving = self.deployments_in(project).filter_map(|it| it.restored_or_serving());
+        let ahead = (serving.filter(|it| !it.is_staging()))
+            .filter_map(|revision| self.release_of(project, revision))
+            .filter(|it| matches!(it.outcome, ReleaseOutcome::Open | ReleaseOutcome::Superseded(_)))
+            .filter(|it| {
+                it.model == *champion && it.rollbacks.is_empty() && it.evaluation.is_some()
+            })
+            .filter(|it| holder.is_none_or(|holder| holder.number < it.number))
+            .max_by_key(|it| it.number);
+        let version = ahead.and_then(|it| it.version).unwrap_or(live.version);
+        Some((version, ahead.or(holder).and_then(|it| it.evaluation.as_deref())))
     }
 }
