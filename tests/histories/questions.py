@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 from .history import Question, QuestionKind
 
-_STOPPED = "rolled back|cancelled"
+_STOPPED = "rolled back|cancelled|back from these weights"
 _OLDER = "has the release of"
 _NOT_ABOUT_QUALITY = f"{_STOPPED}|{_OLDER}|reuses the results|was made from|leaves out stage|has `approval:"
 
