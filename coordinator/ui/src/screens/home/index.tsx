@@ -96,10 +96,10 @@ function FirstRun() {
     <>
       {nodes?.length === 0 && <Notice>The cluster has no nodes, so runs will wait. <a href={links.fleet()}>Add a node</a>.</Notice>}
       <Card>
-        <EmptyState title="No runs yet">
+        <EmptyState title="No runs yet" cli={maySubmit ? ["run"] : undefined}>
           <p>This page will show what is live, what waits for you, and what is running.</p>
           {maySubmit
-            ? <p>In your repository, run your training once, as in <code>runyard run -- python train.py</code>. <code>runyard init --from-run RUN</code> then writes a pipeline from it.</p>
+            ? <p>In your repository, run your training once, as in <code>runyard run -- python train.py</code>. <code>runyard init --from-run RUN</code> then writes a pipeline from it. Submit that with:</p>
             : <p>Starting a run needs the submitter role in this project.</p>}
         </EmptyState>
       </Card>
