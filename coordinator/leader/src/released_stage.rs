@@ -49,7 +49,8 @@ pub fn released_stage(
         with_current_test((today, evaluation), (released, stage), gate)?
     };
 
-    combined.pipeline_version = stored_pipelines::released_version(released.run, today)?;
+    combined.pipeline_version =
+        stored_pipelines::released_version(today.state, released.run, today.run)?;
     if encode(&combined).len() > ENCODED_BYTES_MAX {
         return Err(format!("its inputs and variables exceed {} KiB", ENCODED_BYTES_MAX >> 10));
     }

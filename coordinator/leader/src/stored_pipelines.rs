@@ -10,10 +10,8 @@ use std::collections::BTreeMap;
 use runyard_pipeline::{Gate, Pipeline, Stage};
 use runyard_proto::agent::WorkerSpec;
 use runyard_state::entity::{Run, Task};
-use runyard_state::stage_uses_v4_features;
+use runyard_state::{State, stage_uses_v4_features};
 use runyard_types::Launch;
-
-use crate::release::RunInState;
 
 // The names of the components that a cache key of version 1 lacks.
 const VERSION_COMPONENT: &str = "the pipeline file's version";
@@ -118,13 +116,14 @@ pub fn shows_check_as_promotion(pipeline: &Pipeline, gate: &Gate) -> bool {
 /// # Errors
 /// Returns the reason and the remedy if the state cannot record it.
 pub(crate) fn released_version(
+    state: &State,
     released: &Run,
-    today: RunInState<'_>,
+    today: &Run,
 ) -> Result<Option<u32>, String> {
     let Run { name, pipeline, .. } = released;
-    if pipeline.execution_version() == today.run.pipeline.execution_version() {
+    if pipeline.execution_version() == today.pipeline.execution_version() {
         Ok(None)
-    } else if today.state.version_mixes_pipeline_versions() {
+    } else if state.version_mixes_pipeline_versions() {
         Ok(Some(pipeline.version))
     } else {
         Err(format!(
