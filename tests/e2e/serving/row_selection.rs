@@ -86,11 +86,10 @@ fn pipeline_starts_without_traffic_and_retrains_on_it_once_enough_rows_have_labe
     }
 
     shop.write(&[(FILE, &RETRAIN.replace("{ last: 4 }", "{ last: 12 }"))]);
-    shop.cli(&["run", "-f", FILE, "--wait", "--no-promote"]).exits(8);
+    let asked = shop.cli(&["run", "-f", FILE, "--wait", "--no-promote"]).exits(8).stdout;
+    assert!(asked.contains("The model is tested on rows from the time"), "{asked}");
     shop.cli(&["approve", "retrain-3", "--reason", "a trial"]).exits(0);
     let run = succeeded(&shop, "retrain-3");
-    for model in ["The model", "the champion churn@2"] {
-        assert!(run.contains(&format!("{model} is tested on rows from the time")), "{run}");
-    }
+    assert!(run.contains("the champion churn@2 is tested on rows from the time"), "{run}");
     shop.stop();
 }
