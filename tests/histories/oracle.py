@@ -287,6 +287,9 @@ class Oracle:
             self._expect(now, 4, may_ask, f"{run.name} alters no answer, but {need}")
             return
         for past in self._standing_verdicts:
+            # A decision at one gate says nothing about the other's test.
+            if question is not None and question.doubts_safety != past.question.doubts_safety:
+                continue
             if past.run.name == run.name or _carries_over(past.run, run):
                 # A rejection that stands needs nobody. A pull request's `approve` is about its changed test.
                 asks_again = question is not None and (question.kind == "verdict" or question.kind == "override" and past.is_yes)
