@@ -142,7 +142,7 @@ impl World {
     }
 
     /// Ends the replacement, discarding a new coordinator that has not joined yet.
-    fn end_replacing(&mut self) {
+    pub(crate) fn end_replacing(&mut self) {
         if let Some(PeerReplacement { new: Some(new), has_entered: false, .. }) =
             self.replacing.take()
         {

@@ -35,6 +35,12 @@ impl World {
         let is_waiting = servers.any(|server| server.leader.is_some() && server.awaits_raise());
         let is_due = !self.faults && self.history.state().version < STATE_VERSION;
         while (is_waiting || is_due) && self.continue_upgrade() {}
+
+        // No replacement ends before the raise, which a lost coordinator holds up. The operator removes it.
+        let is_lost = |id| self.seats.iter().any(|seat| seat.id == id && seat.is_lost);
+        if is_waiting && self.replacing.is_some_and(|replacing| is_lost(replacing.old)) {
+            self.end_replacing();
+        }
     }
 
     /// Handles a coordinator's fatal error. If its binary is too old for the cluster's state,
