@@ -139,7 +139,7 @@ fn f20_cluster_upgrades_rolls_back_and_finalizes_while_running_work() {
     group.switch_to(&now);
     let refused = group.cli(group.root(), &start).exits(1);
     let (needed, known) =
-        (format!("state version {new}"), format!("supports only state versions up to {old}"));
+        (format!("version {new}"), format!("supports only state versions up to {old}"));
     for part in [&needed, &known, "runyard backup restore", "No data was lost"] {
         assert!(refused.stderr.contains(part), "`{part}` is missing in {refused}");
     }

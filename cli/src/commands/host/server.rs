@@ -353,6 +353,9 @@ fn server_error(error: ServerError) -> CliError {
             "use --listen IP:PORT to choose another address; port 0 picks a free port".into(),
         ),
         error if error.has_lost_log() => (CliErrorKind::Failed, LOST_DATA_HELP.into()),
+        error if error.has_unreadable_state() => {
+            (CliErrorKind::Failed, "No data was lost or changed".into())
+        }
         ServerError::Consensus { .. } => (
             CliErrorKind::Conflict,
             "only one server can use a directory at a time; use --dir to choose another".into(),

@@ -81,6 +81,12 @@ impl ServerError {
         move |error| Self::TaskFailed(activity, error.0)
     }
 
+    /// Returns whether this binary cannot read the coordinator's files, as after a downgrade.
+    pub fn has_unreadable_state(&self) -> bool {
+        let Self::Consensus { source, .. } = self else { return false };
+        matches!(source.as_ref(), StartError::Restore { .. } | StartError::NewerFormat { .. })
+    }
+
     /// Returns whether the coordinator's WAL is missing or corrupt. Such a coordinator cannot
     /// recover and must be replaced.
     pub fn has_lost_log(&self) -> bool {
