@@ -122,6 +122,8 @@ pub fn start<S: StateMachine>(
             file: config.dir.join(meta.file_name()),
             source,
         })?;
+        // If the snapshot covers the whole log, the peer is ready before it applies anything.
+        machine.publish(meta.index);
     }
 
     let commit = initial_state.commit;

@@ -436,6 +436,22 @@ fn snapshot_before_shutdown_covers_the_log_and_its_failure_loses_nothing() {
 }
 
 #[test]
+fn restored_snapshot_is_published_before_the_start_returns() {
+    let settings = || RaftConfig { snapshot_every_entries: 1_000_000, ..config(&dir(), PEER) };
+    let disk = SimDisk::new();
+    found(&disk).expect("founded");
+    let (handle, _) = run(settings(), Arc::new(disk.clone())).expect("started");
+    assert!(handle.wait_ready(scaled_timeout(PATIENCE)));
+    assert_eq!(propose(&handle, entry(0)), Ok(1));
+    await_reserve(&disk);
+    handle.snapshot_before_shutdown(scaled_timeout(PATIENCE));
+    handle.shutdown();
+
+    let (_handle, published) = run(settings(), Arc::new(disk)).expect("started");
+    assert_eq!(published.lock().expect("no panic").len(), 1);
+}
+
+#[test]
 fn a_panic_in_the_state_machine_stops_the_peer_instead_of_hanging_it() {
     #[derive(Debug)]
     struct Panics;
