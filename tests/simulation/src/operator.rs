@@ -14,7 +14,7 @@ use runyard_types::{DurationMs, Taint, TimestampMs};
 use crate::coordinator_host::CoordinatorHost;
 use crate::network::SimEndpoint;
 use crate::random::SimRng;
-use crate::releases::interventions;
+use crate::releases::{approvers, interventions};
 use crate::server::{self, ProposalContinuation};
 use crate::world::{SimEvent, World, leads};
 
@@ -100,14 +100,15 @@ impl World {
         })
     }
 
-    /// Occasionally overrides the gates by moving the alias manually.
+    /// Occasionally overrides the gates by moving the alias manually. Answers them once faults stop.
     fn move_alias(&mut self) -> Result<(), String> {
         let Some(leader) = self.seats.iter().position(leads) else { return Ok(()) };
         let command = interventions::move_alias(self.history.state(), &mut self.random)
             .map(Command::SetAlias);
-        let Some(command) = command.filter(|_| self.faults && self.random.chance(300)) else {
-            return Ok(());
-        };
+        let command = command.filter(|_| self.faults && self.random.chance(300));
+        // A move back pins the alias, so a gate may wait even where nobody else answers.
+        let answer = || approvers::answer(self.history.state(), &mut self.random.clone());
+        let Some(command) = (if self.faults { command } else { answer() }) else { return Ok(()) };
         self.serve(leader, |server, turn| {
             server.propose(turn, vec![command], ProposalContinuation::Nothing)
         })

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use runyard_state::State;
-use runyard_state::entity::{Deployment, Revision, RevisionState};
+use runyard_state::entity::{Deployment, PinTarget, Revision, RevisionState};
 use runyard_types::{Digest, RunName};
 
 use super::ledger::Ledger;
@@ -194,7 +194,11 @@ impl ChampionCheck {
             && seen.before.version_keeps_guarantees()
         {
             successor = deployment.restored_or_serving();
-            if bad.spec.alias.is_some()
+            // An alias that a person has moved back stays there.
+            let is_held = (seen.before.pins_in(&deployment.project))
+                .any(|pin| pin.is_from_rollback && matches!(pin.target, PinTarget::Alias(_)));
+            if !is_held
+                && bad.spec.alias.is_some()
                 && successor.is_some_and(|it| {
                     it.spec.alias.is_some() && it.spec.model_root != bad.spec.model_root
                 })

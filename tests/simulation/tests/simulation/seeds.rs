@@ -263,6 +263,10 @@ fn seed_replays_identically_including_secret_encryption() {
 #[ignore = "long: replays seeds"]
 fn oracle_accepts_rare_outcomes() {
     let histories = [
+        // An alias that a person has moved back stays there when production fails to follow.
+        (1_799_497_868_787, None),
+        // Such a move makes a gate wait in a history without approvers.
+        (1_799_497_868_941, None),
         // Restored weights go out after a rollback of revisions without sources.
         (1_798_890_550_577, None),
         // A revert to a release that `rollback --to` skipped is rejected.
