@@ -69,7 +69,10 @@ class SabotageTests(unittest.TestCase):
         self.assert_found(3, misreading("s/margin: [0-9]pt/margin: 50pt/"), 1, lambda _, actions: is_push(actions[0], "worse weights"))
 
     def test_gate_that_prefers_lower_scores_breaks_guarantee_4(self) -> None:
-        self.assert_found(4, misreading(r"s/^\( *\)min: 0.05/\1goal: min\n\1max: 0.95/"), 1, lambda _, actions: is_push(actions[0], "better weights"))
+        def suits(pipeline: Pipeline, actions: list[Action]) -> bool:
+            return not pipeline.has_second_gate and is_push(actions[0], "better weights")
+
+        self.assert_found(4, misreading(r"s/^\( *\)min: 0.05/\1goal: min\n\1max: 0.95/"), 1, suits)
 
     def test_rollback_that_does_nothing_breaks_guarantee_5(self) -> None:
         def suits(_: Pipeline, actions: list[Action]) -> bool:
