@@ -219,8 +219,10 @@ impl RecordedCluster {
     }
 
     pub(crate) fn set_secret(&self, project: &str, name: &str, value: &str) {
-        fs_err::write(self.path("secret"), value).expect("written");
-        let stdin = std::fs::File::open(self.path("secret")).expect("the secret's file");
+        // Checks of different projects run at the same time.
+        let file = self.path(&format!("secret-{project}-{name}"));
+        fs_err::write(&file, value).expect("written");
+        let stdin = std::fs::File::open(file).expect("the secret's file");
 
         let arguments = format!("secrets set {name} --project {project}");
         let output = self.command_as(ADMIN, &arguments).stdin(stdin).output();
