@@ -220,7 +220,7 @@ class Team:
                 question=question,
                 explanation=status.explanation,
             )
-            if run.project.slip and "no metric `" in status.report:
+            if run.project.slip and "in the candidate's results: no metric" in status.report:
                 raise NotReleased("the gate refuses a check on a metric that the results lack")
             if name != self.held_run and (not run.has_ended or status.has_ended != run.has_ended or name == move.retried or move.decision == Decision(name)):
                 stage = STAGE_BY_DEPLOYMENT.get(question.deployment, "") if question else ""
