@@ -100,13 +100,14 @@ impl World {
         })
     }
 
-    /// Occasionally overrides the gates by moving the alias manually. Answers them once faults stop.
+    /// Occasionally overrides the gates by moving the alias manually. After the last
+    /// fault, answers open approval requests instead.
     fn move_alias(&mut self) -> Result<(), String> {
         let Some(leader) = self.seats.iter().position(leads) else { return Ok(()) };
         let command = interventions::move_alias(self.history.state(), &mut self.random)
             .map(Command::SetAlias);
         let command = command.filter(|_| self.faults && self.random.chance(300));
-        // A move back pins the alias, so a gate may wait even where nobody else answers.
+        // A move back pins the alias, so a gate may wait even in a history without approvers.
         let answer = || approvers::answer(self.history.state(), &mut self.random.clone());
         let Some(command) = (if self.faults { command } else { answer() }) else { return Ok(()) };
         self.serve(leader, |server, turn| {
