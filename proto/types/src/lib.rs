@@ -19,6 +19,7 @@ mod metric;
 mod node_fault;
 mod price;
 mod quote;
+mod reads;
 mod resources;
 mod serving;
 pub mod states;
@@ -46,6 +47,7 @@ pub use metric::{Average, KnownMetric, MetricInput, MetricTraits, SetMetric};
 pub use node_fault::NodeFault;
 pub use price::{PRICE_LABEL, Price};
 pub use quote::escape_invisible;
+pub use reads::{OpenedFiles, TaskReads};
 pub use resources::{DeviceMemory, GpuRequest, Launch, Resources};
 pub use serving::{
     API_KEY_PREFIX, DriftWatch, FeedbackWatch, FieldWatch, LatencyWatch, OnAlarm, Protocol,

@@ -213,6 +213,9 @@ pub struct TaskResult {
     /// Recorded from state version 8.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_unopened_model: bool,
+    /// What all attempts and workers of the task have read. Recorded from state version 9.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reads: Option<Box<runyard_types::TaskReads>>,
 }
 
 impl DefaultRef for TaskResult {
@@ -231,6 +234,7 @@ impl DefaultRef for TaskResult {
             device_kinds: BTreeSet::new(),
             has_misread_inputs: false,
             has_unopened_model: false,
+            reads: None,
             mlflow: None,
         };
         &EMPTY
