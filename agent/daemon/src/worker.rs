@@ -60,6 +60,7 @@ mod progress;
 mod publish;
 mod python_env;
 mod ranks;
+mod reads;
 pub(crate) mod ready_files;
 mod registry;
 mod result_files;

@@ -11,6 +11,7 @@ mod hidden;
 mod json;
 mod labels;
 mod predictions;
+mod reads;
 mod status_words;
 mod unary;
 pub mod unkept_notice;

@@ -22,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 use super::gpu_attribution::ShareState;
 use super::ports::PortClaim;
 use super::prepared::PreparedWorker;
+use super::reads::ReadObserver;
 use super::stall_timer::PreparationTimer;
 use super::unsaved_outputs;
 use super::watcher::WorkerEvents;
@@ -48,6 +49,7 @@ pub(crate) struct WorkerHandle {
     pub(crate) server: Option<Arc<WorkerHandle>>,
     /// Notices whether that server opens the model. Absent for an adopted worker.
     pub(super) model_watch: Mutex<Option<OpenWatch>>,
+    pub(super) reads: ReadObserver,
     pub(super) stall_timer: PreparationTimer,
     /// Cancels the preparation.
     pub(crate) cancel_prepare: CancellationToken,
@@ -161,6 +163,7 @@ impl WorkerHandle {
             unique_name,
             server: None,
             model_watch: Mutex::default(),
+            reads: ReadObserver::default(),
             stall_timer: PreparationTimer::default(),
             cancel_prepare,
             fetch_counter: Arc::default(),

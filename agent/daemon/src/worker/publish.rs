@@ -21,7 +21,7 @@ use super::kept_files::{self, WorkerEnd};
 use super::{
     WorkerContext, WorkerHandle, container, device_usage, directory, entrypoint, gpu_share,
     hub_cache, logged_error, metric_merge, mlflow_commit, model_opens, mount_checks, node_faults,
-    outcome, outside_reads, private_server, streamed_inputs,
+    outcome, outside_reads, private_server, reads, streamed_inputs,
 };
 use crate::checkpoints;
 use crate::fault::WorkerFailure;
@@ -39,6 +39,7 @@ pub(crate) fn try_publish_inline(
     let spec = worker.spec();
     if spec.checkpoints.is_some()
         || worker.server.is_some()
+        || reads::is_pending(worker)
         || hub_cache::has_cache(&spec.inputs)
         || streamed_inputs::has_any(&spec)
         || !worker.uncommitted_points.is_empty()
@@ -47,7 +48,7 @@ pub(crate) fn try_publish_inline(
         return None;
     }
 
-    let mut report = WorkerReport::default();
+    let mut report = WorkerReport { reads: reads::to_wire(worker), ..WorkerReport::default() };
     let outcome = determine_outcome(ctx, worker, &spec, was_stop_requested, &mut report).ok()?;
     if outcome != Outcome::Succeeded
         && (logged_error::is_distributed(&spec)
@@ -95,6 +96,8 @@ pub(crate) async fn publish(
     worker: &Arc<WorkerHandle>,
     was_stop_requested: bool,
 ) {
+    reads::after_exit(ctx, worker).await;
+
     // A worker that is stopped without time for a checkpoint was cancelled. Its devices do not wait
     // for its final checkpoints, which are saved with its kept files.
     let is_cancelled = was_stop_requested && worker.checkpoint_grace_ms() == 0;
@@ -106,7 +109,8 @@ pub(crate) async fn publish(
     }
 
     let has_unopened_model = model_opens::is_unopened(worker).await;
-    let mut report = WorkerReport { has_unopened_model, ..WorkerReport::default() };
+    let reads = reads::to_wire(worker);
+    let mut report = WorkerReport { has_unopened_model, reads, ..WorkerReport::default() };
     let outcome = match collect_result(ctx, worker, was_stop_requested, &mut report).await {
         Ok(()) => Outcome::Succeeded,
         Err(fault) => {
@@ -161,6 +165,7 @@ pub(super) fn merge_final_report(current: &mut WorkerReport, result: WorkerRepor
     current.mounts_unsure = result.mounts_unsure;
     current.has_misread_inputs = result.has_misread_inputs;
     current.has_unopened_model = result.has_unopened_model;
+    current.reads = result.reads;
     current.log_end = current.log_end.max(result.log_end);
     current.metrics_end = current.metrics_end.max(result.metrics_end);
     current.detail = result.detail;

@@ -30,8 +30,8 @@ use super::private_caches::{WorkerPaths, make_private};
 use super::secrets::{self, WorkerSecrets};
 use super::{
     FrameworkCaches, WorkerContext, WorkerHandle, cache_scope, container, container_cas,
-    entrypoint, gateway_ca, hub_cache, launcher, own_user, private_server, ranks, ready_files,
-    streamed_inputs, tmp_link,
+    entrypoint, gateway_ca, hub_cache, launcher, own_user, private_server, ranks, reads,
+    ready_files, streamed_inputs, tmp_link,
 };
 use crate::built_in_stage::BUILT_IN_STAGE_VERB;
 use crate::fault::WorkerFailure;
@@ -129,6 +129,8 @@ fn launch(
     if let Some(disk) = DiskUsage::measure(&ctx.paths.root) {
         worker.disk_at_start.get_or_init(|| disk);
     }
+
+    reads::before_start(ctx, worker);
 
     // Release the port so that the stage can bind it.
     drop(prepared);

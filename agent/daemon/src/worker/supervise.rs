@@ -12,7 +12,7 @@ use runyard_support::error_chain;
 use runyard_transport::task::{BlockingTask, blocking};
 
 use super::stop::stop;
-use super::{WorkerContext, WorkerHandle, container, device_handover, private_server};
+use super::{WorkerContext, WorkerHandle, container, device_handover, private_server, reads};
 use crate::fault::WorkerFailure;
 
 /// Interval between polls without a notification. Notifications are only hints, and the kernel may
@@ -34,6 +34,7 @@ pub(crate) async fn supervise(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>)
     }
     job.set_finished();
     device_handover::leave_devices(ctx, job).await;
+    reads::after_exit(ctx, job).await;
 
     ctx.outbox.update_later(&job.key, |report| report.wedged.clear());
     ctx.inbox.send_input(CoreInput::Ended { key: job.key.clone() }).await;
