@@ -53,6 +53,11 @@ pub enum FingerprintSubject {
         /// The tree with the manifest of the only files that count.
         listing: Option<Digest>,
     },
+    /// A host path that a stage has read without declaring it. Nodes that lack it are ignored.
+    HostData {
+        project: ProjectName,
+        path: String,
+    },
     /// A container image referenced by tag.
     Image(ImageRef),
     Git(GitSubject),
@@ -62,6 +67,7 @@ impl fmt::Display for FingerprintSubject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Mount { path, .. } => write!(f, "mount:{path}"),
+            Self::HostData { path, .. } => f.write_str(path),
             Self::Image(image) => write!(f, "the image {image}"),
             Self::Git(git) => write!(f, "git+{}", without_credentials(&git.requirement)),
         }

@@ -1,7 +1,7 @@
 //! Chooses the nodes to ask in a lookup. The node that will run the stage is not known yet.
 //!
 //! For data on a file server or in a registry, any node that could run the stage may answer. For
-//! data on local disks, all such nodes must agree.
+//! data on local disks, all such nodes must agree, or for undeclared host data all that have it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -69,7 +69,8 @@ pub(super) async fn look_up_input_fingerprint(
     query: &LookupQuery,
 ) -> Result<InputFingerprint, String> {
     let started_at = Instant::now();
-    let is_remote = !matches!(query.subject, FingerprintSubject::Mount { .. });
+    let is_remote =
+        matches!(query.subject, FingerprintSubject::Image(_) | FingerprintSubject::Git(_));
     let retry_timeout = if is_remote { REGISTRY_TIMEOUT } else { OTHER_NODES_TIMEOUT };
 
     let mut tried_nodes = BTreeSet::new();
@@ -84,7 +85,8 @@ pub(super) async fn look_up_input_fingerprint(
         match next_node {
             Some((node, _)) if tried_nodes.is_empty() || has_time_left => {
                 match look_up_on_node(ctx, &query.subject, node).await {
-                    Ok(fingerprint) => break (node.clone(), fingerprint),
+                    Ok(Some(fingerprint)) => break (node.clone(), fingerprint),
+                    Ok(None) => {}
                     Err(failure) => {
                         ctx.fingerprint_lookups.record_failure(query, &failure.reason);
                         // A definite answer from the registry takes precedence over another node's
@@ -160,12 +162,13 @@ async fn verify_digest_on_all_nodes(
     let look_up = |node| async move { (node, look_up_on_node(ctx, &query.subject, node).await) };
     let mut lookups: FuturesUnordered<_> = other_nodes.map(look_up).collect();
     while let Some((node, result)) = lookups.next().await {
-        if result.map_err(|failure| failure.reason)?.digest == digest {
+        if result.map_err(|failure| failure.reason)?.is_none_or(|found| found.digest == digest) {
             continue;
         }
 
         let difference = match query.subject {
             FingerprintSubject::Mount { .. } => "its contents differ",
+            FingerprintSubject::HostData { .. } => "its files or their timestamps differ",
             FingerprintSubject::Image(_) => "the image differs",
             FingerprintSubject::Git(_) => "the commit differs",
         };
@@ -204,11 +207,12 @@ fn candidates(
         .collect()
 }
 
+/// Returns `None` if the subject is host data that the node lacks.
 async fn look_up_on_node(
     ctx: &InputLookupContext,
     subject: &FingerprintSubject,
     node: &NodeName,
-) -> Result<NodeFingerprint, LookupFailure> {
+) -> Result<Option<NodeFingerprint>, LookupFailure> {
     let failure = |reason, is_transient| LookupFailure { reason, is_transient };
     let disconnected =
         || failure(format!("the agent on node {node} disconnected during the lookup"), true);
@@ -225,6 +229,11 @@ async fn look_up_on_node(
             lookup_request.project = project.to_string();
             lookup_request.path = path.clone();
             lookup_request.content = *content;
+        }
+        FingerprintSubject::HostData { project, path } => {
+            lookup_request.project = project.to_string();
+            lookup_request.path = path.clone();
+            lookup_request.is_host_data = true;
         }
         FingerprintSubject::Image(image) => lookup_request.image = image.to_string(),
         FingerprintSubject::Git(subject) => {
@@ -259,8 +268,12 @@ async fn look_up_on_node(
             shared,
             passing: is_transient,
             commit,
+            is_absent,
             ..
         } = report;
+        if is_absent {
+            return Ok(None);
+        }
         if !refusal.is_empty() {
             return Err(failure(format!("on node {node}: {refusal}"), is_transient));
         }
@@ -270,12 +283,12 @@ async fn look_up_on_node(
                 return Err(failure(format!("node {node} returned an invalid commit ID"), false));
             }
             let digest = Digest::of(commit.as_bytes());
-            return Ok(NodeFingerprint { digest, commit, shared: true });
+            return Ok(Some(NodeFingerprint { digest, commit, shared: true }));
         }
         if !digest.is_empty() {
             let digest = Digest::parse(&digest);
             let digest = digest.map_err(|error| failure(format!("on node {node}: {error}"), false));
-            return digest.map(|digest| NodeFingerprint { digest, commit, shared });
+            return digest.map(|digest| Some(NodeFingerprint { digest, commit, shared }));
         }
         tracing::debug!(%node, %subject, files, bytes, "input lookup still in progress");
     }
