@@ -60,6 +60,7 @@ mod power_loss;
 mod projects;
 mod python;
 mod queue;
+mod random_edits;
 mod random_pause;
 mod recipes;
 mod remote_inputs;

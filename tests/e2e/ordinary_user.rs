@@ -19,7 +19,7 @@ const HOME: &str =
     "home/department-of-computer-science.example.org/machine-learning/a-long-user-name";
 
 /// Runs its arguments as `nobody`, with a umask of its own. In this mount namespace only, a directory
-/// that is closed to that user is replaced by one with nothing but the programs that the test needs.
+/// that is closed to that user is replaced by one with nothing but the files that the test needs.
 /// `$NEEDED` has a line for each, with the closed directory and the program's.
 const AS_NOBODY: &str = r#"
 mount -t tmpfs -o mode=755 none "$0"
@@ -47,7 +47,7 @@ socket.socket(socket.AF_UNIX).bind(f"{tempfile.gettempdir()}/{uuid.uuid4()}")
 print(os.getuid(), oct(os.umask(0)), os.environ["XDG_CACHE_HOME"], os.environ["CPATH"])
 "#;
 
-struct OrdinaryUser {
+pub(crate) struct OrdinaryUser {
     _sweeper: ProcessSweeper,
     dir: tempfile::TempDir,
     python_bin: PathBuf,
@@ -57,7 +57,7 @@ struct OrdinaryUser {
 
 impl OrdinaryUser {
     /// Returns a user who can run `python`, or skips the test.
-    fn new(python: &Path) -> Option<Self> {
+    pub(crate) fn new(python: &Path) -> Option<Self> {
         if !Uid::effective().is_root() {
             skip("only root can be somebody else");
             return None;
@@ -80,7 +80,9 @@ impl OrdinaryUser {
             let closed = dir.ancestors().filter(is_closed).last()?;
             Some(format!("{}:{}\n", closed.display(), dir.display()))
         };
+        let test_data = crate::target_tmpdir();
         let needed = prefixes.lines().map(Path::new).chain(Path::new(BINARY).parent());
+        let needed = needed.chain([test_data.as_path()]);
         let user = Self {
             _sweeper: ProcessSweeper::of(dir.path()),
             python_bin: python.parent().expect("a directory").to_owned(),
@@ -100,7 +102,7 @@ impl OrdinaryUser {
         self.dir.path().join(HOME)
     }
 
-    fn code(&self) -> PathBuf {
+    pub(crate) fn code(&self) -> PathBuf {
         self.home().join("toy")
     }
 
@@ -116,7 +118,7 @@ impl OrdinaryUser {
         command
     }
 
-    fn cli(&self, args: &[&str]) -> CliOutput {
+    pub(crate) fn cli(&self, args: &[&str]) -> CliOutput {
         let output = self.command(BINARY).args(args).output().expect("unshare starts");
         CliOutput::new(args.join(" "), output)
     }

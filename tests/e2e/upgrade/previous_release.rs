@@ -32,6 +32,13 @@ stages:
     outputs: { lines: lines }
 "#;
 
+/// Its result is cached by the previous release, which records no reads.
+const CACHED: &str = "version: 3
+name: cached
+stages:
+  train: { run: sh train.sh, resources: { cpu: 0.2 }, outputs: { model: model } }
+";
+
 /// Each replica answers with the time of its start.
 const SERVE: &str = r#"version: 3
 name: shop
@@ -145,6 +152,13 @@ fn deploy(cluster: &HaCluster) {
     cluster.wait_state(&cluster.submit(&folder), "succeeded");
 }
 
+/// Runs the pipeline in `folder`, and returns whether its first stage came from the cache.
+#[track_caller]
+fn is_restored(cluster: &HaCluster, folder: &Path) -> bool {
+    let run = cluster.wait_state(&cluster.submit(folder), "succeeded");
+    tasks(&run)[0]["cached"] == true
+}
+
 /// Checks that no task started again, and that each log has all the lines that its task counted.
 fn assert_training_is_whole(cluster: &HaCluster, run: &str) {
     let done = cluster.wait_state(run, "succeeded");
@@ -172,6 +186,9 @@ fn f20_rolling_upgrade_from_previous_release_loses_no_work_and_no_request() {
     wait_upgraded(&cluster, 0);
     let previous_cli = cluster.caller();
     let short = pipeline_folder(&cluster, "short", SHORT);
+    let cached = pipeline_folder(&cluster, "cached", CACHED);
+    write_files(&cached, &[("train.sh", "echo 1 > model"), ("README.md", "never opened")]);
+    assert!(!is_restored(&cluster, &cached));
 
     let training = start_training(&cluster);
     deploy(&cluster);
@@ -201,6 +218,9 @@ fn f20_rolling_upgrade_from_previous_release_loses_no_work_and_no_request() {
 
     cluster.cli(cluster.root(), &["cluster", "finalize"]).exits(0);
     previous_cli.cli(&short, &["run", "--wait"]).exits(0);
+    assert!(is_restored(&cluster, &cached), "the upgrade has made a stage run again");
+    write_files(&cached, &[("train.sh", "echo 2 > model")]);
+    assert!(!is_restored(&cluster, &cached), "the previous release's result is stale");
     cluster.hold().release();
     assert_training_is_whole(&cluster, &training);
     assert_served("the last steps");
@@ -208,5 +228,5 @@ fn f20_rolling_upgrade_from_previous_release_loses_no_work_and_no_request() {
     let starts: BTreeSet<_> = clients.iter().flat_map(|client| &client.bodies).collect();
     assert!(starts.len() <= 2, "a replica has started again: {starts:?}");
     let runs = json(&cluster, &["ps", "-a"]);
-    assert_eq!(runs["items"].as_array().map(Vec::len), Some(6), "a run was repeated: {runs}");
+    assert_eq!(runs["items"].as_array().map(Vec::len), Some(9), "a run was repeated: {runs}");
 }
