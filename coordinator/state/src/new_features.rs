@@ -136,6 +136,9 @@ pub(crate) fn v9_feature(pipeline: &Pipeline) -> Option<&'static str> {
     if pipeline.definitions().any(|it| !it.allowed.is_empty()) {
         return Some("`allow`");
     }
+    if pipeline.stages.iter().flat_map(|it| it.outputs.values()).any(|it| it.takes_folder) {
+        return Some("`with-folder`");
+    }
     if pipeline.stages.iter().any(|it| it.needs_single_run) {
         return Some("a sweep without `metric.runs`");
     }

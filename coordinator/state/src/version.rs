@@ -246,6 +246,7 @@ pub(crate) const V8: u32 = 8;
 /// * A gate can block the inconclusive verdicts in which only margins of 0 are undecided.
 /// * A pipeline records which needs are implied, so that a gate which `if:` skips stops no release.
 /// * A stage has `allow`, and a sweep can refuse a trial with several runs.
+/// * An output has `with-folder`.
 /// * A task with checkpoints is neither retried nor requeued after it has misread an input.
 /// * Messages name `runyard approve` for a gate and for a step of a run's rollout; see `wording.rs`.
 pub(crate) const V9: u32 = 9;

@@ -89,7 +89,7 @@ impl Placement {
         let (parent, name) = self.path.rsplit_once('/').unwrap_or(("", &self.path));
         if self.is_declared {
             &self.path
-        } else if snapshot.contains(self.path.as_str()) && model == [name] {
+        } else if snapshot.contains(self.path.as_str()) && model.contains(&name) {
             parent
         } else if has_directory(snapshot, &self.path) {
             // A path with pattern characters is literal if it exists.

@@ -4,6 +4,8 @@
 //! stage ends, so an output such as `runs/[v2]` keeps its meaning. A pattern has the
 //! [`Plain`](PatternDialect::Plain) dialect, and a directory that matches selects everything in it.
 
+use runyard_text::numbered_checkpoint;
+
 use crate::patterns::{PathPatterns, PatternDialect, check_glob_syntax};
 
 /// The characters that start a wildcard, a class or a list of alternatives.
@@ -31,6 +33,18 @@ pub fn literal_dir(path: &str) -> &str {
 
     let literal_prefix = path.split(|c| c == '\\' || PATTERN_CHARS.contains(&c)).next();
     literal_prefix.and_then(|prefix| prefix.rsplit_once('/')).map_or("", |(dir, _)| dir)
+}
+
+/// Returns the path of a written `file` in an output with `with-folder`, if it belongs there. `folder`
+/// is the root of that output. The subfolders of the working directory have other purposes.
+pub fn path_in_folder<'a>(folder: &str, file: &'a str) -> Option<&'a str> {
+    let inner = match folder {
+        "" | "." if file.contains('/') => return None,
+        "" | "." => file,
+        _ => file.strip_prefix(folder)?.strip_prefix('/')?,
+    };
+    let is_hidden = inner.split('/').any(|name| name.starts_with('.'));
+    (!is_hidden && numbered_checkpoint(inner).is_none()).then_some(inner)
 }
 
 /// The paths that an output's `path` can stand for, in either reading.
@@ -79,6 +93,15 @@ mod tests {
         }
         for path in ["", "out/model.pt", "out/a[1", "out/{a", r"a\b"] {
             assert_eq!((is_pattern(path), literal_dir(path)), (false, path), "{path}");
+        }
+    }
+
+    #[test]
+    fn folder_has_its_subfolders_unless_it_is_the_working_directory() {
+        assert_eq!(path_in_folder("m", "m/tokens/a.json"), Some("tokens/a.json"));
+        assert_eq!(path_in_folder("", "a.json"), Some("a.json"));
+        for (folder, file) in [("", "m/a"), ("m", "m2/a"), ("m", "m/.a"), ("m", "m/epoch_3.pt")] {
+            assert_eq!(path_in_folder(folder, file), None, "{file}");
         }
     }
 

@@ -15,6 +15,7 @@ impl From<&TaskReads> for v1::Reads {
             files: reads.files.as_ref().map(message),
             server_files: reads.server_files.as_ref().map(message),
             host: host.collect(),
+            hub_models: reads.hub_models.clone().into_iter().collect(),
         }
     }
 }
@@ -28,6 +29,7 @@ impl From<&v1::Reads> for TaskReads {
             files: reads.files.as_ref().map(files),
             server_files: reads.server_files.as_ref().map(files),
             host: host.collect(),
+            hub_models: reads.hub_models.clone().into_iter().collect(),
         }
     }
 }

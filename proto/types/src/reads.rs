@@ -19,6 +19,9 @@ pub struct TaskReads {
     /// path would have. It has none if it changed during the task, or could not be listed.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub host: BTreeMap<String, Option<Digest>>,
+    /// The commit of each Hugging Face model that an ad hoc run loaded, by repository.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub hub_models: BTreeMap<String, String>,
 }
 
 /// Paths in a code snapshot. One that ends with `/` stands for every file below that folder.

@@ -184,6 +184,9 @@ impl SourceReader<'_> {
             sources.add(Declared, "`nodes` or `launch`", &(stage.nodes, stage.launch));
             for output in stage.outputs.values() {
                 sources.add(Declared, "an output", &(&output.path, &output.exclude));
+                if output.takes_folder {
+                    sources.add(Declared, "`with-folder`", &output.path);
+                }
             }
             for (name, value) in stage_spec::visible_params(run, stage) {
                 // The version that it chooses is the source. Its number alone must not lift a rollback.

@@ -50,7 +50,9 @@ assert_fields! { // Before you list a field, detect its use in `new_features.rs`
     pipeline::ModelPlace { input path is_declared }
     pipeline::ModelRef { name at }
     pipeline::Notify { url format on }
-    pipeline::Output { path kind from exclude register logged_model predictions replaces prunes }
+    pipeline::Output {
+        path kind from exclude takes_folder register logged_model predictions replaces prunes
+    }
     pipeline::OverlapCheck { train test columns max matching }
     pipeline::OverlapSide { reference input files }
     pipeline::Param { kind default min max choices help }

@@ -56,6 +56,12 @@ impl ExcludeFilter {
     pub fn excludes(&self, path: &str, is_dir: bool) -> bool {
         self.0.matched(path, is_dir).is_ignore()
     }
+
+    /// Returns whether the file at `path` is left out, or a directory above it.
+    pub fn excludes_file(&self, path: &str) -> bool {
+        let mut dirs = path.match_indices('/').map(|(end, _)| &path[..end]);
+        self.excludes(path, false) || dirs.any(|dir| self.excludes(dir, true))
+    }
 }
 
 impl ScanOptions {

@@ -240,6 +240,9 @@ pub struct Output {
     /// Patterns for files that are not stored, in `.gitignore` syntax and relative to `path`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub exclude: Vec<String>,
+    /// Whether it also has the other files that the stage writes in the folder of `path`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub takes_folder: bool,
     /// The dataset or model of which the output becomes the next version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub register: Option<RegisterAs>,
@@ -266,6 +269,7 @@ impl Output {
             kind: "files".to_owned(),
             from: Collect::First,
             exclude: Vec::new(),
+            takes_folder: false,
             register: None,
             logged_model: None,
             predictions: None,

@@ -433,12 +433,15 @@ fn read_output(cx: &mut ReadContext<'_>, name: &Name, node: &YamlNode) -> Option
         cx.error(Code::KeyOutOfPlace, &entry.key_span, "`prune` needs `replace: true`");
         cx.help("add `replace: true`, or remove `prune`");
     }
+    let takes_folder =
+        fields.get("with-folder").and_then(|it| cx.boolean(it, "`with-folder`")) == Some(true);
     let from = from.unwrap_or_default();
     Some(Output {
         path,
         kind,
         from,
         exclude,
+        takes_folder,
         register,
         logged_model,
         predictions,
@@ -453,7 +456,7 @@ fn read_logged_model(
     node: &YamlNode,
     fields: MapFields<'_>,
 ) -> Option<String> {
-    for key in ["path", "from", "exclude", "predictions"] {
+    for key in ["path", "from", "exclude", "with-folder", "predictions"] {
         if let Some(entry) = fields.entry(key) {
             let message = format!("`{key}` is not allowed with `logged-model`");
             cx.error(Code::KeyOutOfPlace, &entry.key_span, message);

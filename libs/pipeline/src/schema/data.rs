@@ -193,6 +193,9 @@ schema_maps! {
         /// Up to 100 patterns for files that are not stored, written as in `.gitignore` and
         /// relative to `path`, such as `checkpoint-*/`. Default: none.
         exclude: Option<OneOrMany>,
+        /// Whether the output also has the [other files](files.md#outputs) that the stage writes in
+        /// the folder of `path`. Default: `false`.
+        with_folder: Option<bool>,
         /// The dataset of which the output becomes the next version. It is a model instead if
         /// `type` is `model`, or if the output is named `model` and has no `type`. A run that may
         /// not promote registers nothing.
