@@ -12,7 +12,6 @@ stages:
   train:
     run: python train.py --data "$RUNYARD_INPUT_DATA/wine.csv" --trees "$RUNYARD_PARAM_TREES" --depth "$RUNYARD_PARAM_DEPTH"
     inputs: { data: "file:data" }          # uploaded even though git ignores it
-    code: [train.py]                       # a change to eval.py does not repeat the training
     outputs: { model: { path: out, type: model } }
 
   eval:

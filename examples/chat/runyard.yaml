@@ -10,7 +10,6 @@ stages:
   train:
     python: requirements.txt
     run: python train.py
-    code: [train.py, train.csv]
     inputs:
       base: { from: "hf://HuggingFaceTB/SmolLM2-135M-Instruct@main", include: ["*.json", "*.safetensors"] }
       liked: { from: dataset://chats, rows: { min-score: 1 }, optional: true }
@@ -19,14 +18,12 @@ stages:
   convert:
     python: requirements.txt
     run: python convert.py
-    code: [convert.py]
     inputs: { model: train.model }
     outputs: { gguf: out }
 
   quantize:
     conda: llama.yml
     run: mkdir -p out && llama-quantize "$RUNYARD_INPUT_GGUF/model.gguf" out/model.gguf Q8_0
-    code: [llama.yml]
     inputs: { gguf: convert.gguf }
     outputs: { model: { path: out, type: model } }
 

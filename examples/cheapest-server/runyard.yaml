@@ -8,13 +8,11 @@ defaults:
 stages:
   data:
     run: python3 make_orders.py
-    code: [make_orders.py]
     outputs: { validation: validation, test: test }
 
   convert:
     python: requirements.txt
     run: python convert.py
-    code: [convert.py]
     inputs:
       model: { from: "hf://HuggingFaceTB/SmolLM2-135M-Instruct@main", include: ["*.json", "*.safetensors"] }
     outputs: { gguf: out }
@@ -27,7 +25,6 @@ stages:
       for type in Q8_0 Q4_0 Q2_K; do quantize "$type" "$type"; done
       # Without half of its 30 layers, the model is fast, and useless.
       quantize pruned Q8_0 --prune-layers 10,11,12,13,14,15,16,17,18,19,20,21,22,23,24
-    code: [llama.yml]
     inputs: { gguf: convert.gguf }
     outputs: { models: out }
 
@@ -42,7 +39,6 @@ stages:
         --temp 0 --threads 1 --parallel 1 --ctx-size 512 --verbosity 2
       ready: /health
     run: python3 measure.py && mkdir out && cp "$RUNYARD_INPUT_MODELS/$WEIGHTS.gguf" out/model.gguf
-    code: [measure.py, client.py]
     outputs: { model: { path: out, type: model } }
     tune:
       method: grid

@@ -27,12 +27,10 @@ defaults:
 stages:
   prepare:
     run: python prepare.py --out data --test test.jsonl
-    code: [prepare.py, requirements.txt]
     outputs: { data: data, test: test.jsonl }
 
   train:
     run: python train.py --model "$RUNYARD_PARAM_MODEL" --data "$RUNYARD_INPUT_DATA" --out out
-    code: [train.py, requirements.txt]
     inputs: { data: prepare.data }
     resources: { gpu: 1, cpu: 0.25 }
     outputs: { model: { path: out, type: model } }

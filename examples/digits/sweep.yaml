@@ -21,12 +21,10 @@ defaults:
 stages:
   prepare:
     run: python prepare.py --out data --test test.jsonl
-    code: [prepare.py, requirements.txt]
     outputs: { data: data, test: test.jsonl }
 
   train:
     run: python trial.py --c "$RUNYARD_PARAM_C" --gamma "$RUNYARD_PARAM_GAMMA" --data "$RUNYARD_INPUT_DATA" --out out
-    code: [trial.py, train.py, requirements.txt]
     inputs: { data: prepare.data }
     resources: { gpu: 1, cpu: 0.25 }
     outputs: { model: { path: out, type: model } }

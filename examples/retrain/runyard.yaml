@@ -12,12 +12,10 @@ defaults:
 stages:
   prepare:
     run: python prepare.py "$RUNYARD_PARAM_SHUFFLE"
-    code: [prepare.py, flights.py, requirements.txt]
     outputs: { train: train, test: test }
 
   train:
     run: python train.py
-    code: [train.py, inputs.py, model.py, requirements.txt]
     inputs:
       january: prepare.train
       traffic: { from: dataset://air-time-traffic, rows: { skip-last: 3000, last: 10000 }, optional: true }

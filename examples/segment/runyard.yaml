@@ -12,12 +12,10 @@ defaults:
 stages:
   data:
     run: python make_data.py
-    code: [make_data.py]
     outputs: { training: training, test: test }
 
   train:
     run: python train.py --augment "$RUNYARD_PARAM_AUGMENT"
-    code: [train.py, predict.py]
     inputs: { data: { from: data.training, at: training } }
     outputs: { model: { path: model, type: model } }
 

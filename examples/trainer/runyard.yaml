@@ -12,12 +12,10 @@ defaults:
 stages:
   data:
     run: python make_data.py --out data
-    code: [make_data.py]
     outputs: { data: data }
 
   train:
     run: python train.py --steps "$RUNYARD_PARAM_STEPS"
-    code: [train.py]
     inputs: { data: { from: data.data, at: data } }
     checkpoint: out/                # the Trainer's output_dir
     outputs:

@@ -10,14 +10,12 @@ defaults:
 stages:
   data:
     run: python make_data.py
-    code: [make_data.py]
     outputs: { tuning: tuning, test: test }
 
   search:
     run: >-
       python train.py --lr "$RUNYARD_PARAM_LR" --width "$RUNYARD_PARAM_WIDTH" --layers "$RUNYARD_PARAM_LAYERS"
       --seed "$RUNYARD_TRIAL_SEED"
-    code: [train.py]
     inputs: { data: { from: data.tuning, at: tuning } }   # no trial can read the test split
     outputs: { model: { path: out, type: model } }
     tune:

@@ -12,7 +12,6 @@ stages:
   train:
     run: python train.py --trees "$RUNYARD_PARAM_TREES" --depth "$RUNYARD_PARAM_DEPTH"
     inputs: { data: { from: "file:data", at: data } }
-    code: [train.py]
     outputs: { model: { path: out, type: model } }
 
   eval:
