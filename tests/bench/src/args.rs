@@ -15,7 +15,7 @@ pub(crate) struct Args {
     /// The binary to measure, built with --release
     #[arg(long, value_name = "PATH", default_value = "target/release/runyard")]
     pub(crate) runyard: PathBuf,
-    /// The binary of an earlier release, for `gpu-busy`, `openai-address` and `wake`
+    /// The binary of an earlier release, for `tasks`, `reads`, `gpu-busy`, `openai-address` and `wake`
     #[arg(long, value_name = "PATH")]
     pub(crate) earlier: Option<PathBuf>,
     /// A Python interpreter with `hyperqueue` installed
@@ -49,6 +49,12 @@ pub(crate) struct Args {
     /// Number of files, for `cached-start`
     #[arg(long, value_name = "N", default_value_t = 200_000)]
     pub(crate) input_files: u64,
+    /// Number of files, for `reads`
+    #[arg(long, value_name = "N", default_value_t = 100_000)]
+    pub(crate) read_files: u64,
+    /// The path of a Python interpreter with `torch` installed, for a DataLoader in `reads`
+    #[arg(long, value_name = "PATH")]
+    pub(crate) torch: Option<PathBuf>,
     /// Number of shards in the comparison with DVC, for `shards`
     #[arg(long, value_name = "N", default_value = "1000")]
     pub(crate) shards: NonZeroU32,
@@ -133,8 +139,10 @@ pub(crate) struct Args {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Benchmark {
     All,
-    /// `runyard run` with many tasks of /bin/true, compared with HyperQueue
+    /// `runyard run` with many tasks of /bin/true, compared with HyperQueue and with --earlier
     Tasks,
+    /// A stage that reads many small files, in its snapshot and on the host, compared with --earlier
+    Reads,
     /// Latency from submission to process start, on an idle cluster
     Latency,
     /// Delay from a webhook to its run, and CPU usage of polling

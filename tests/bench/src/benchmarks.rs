@@ -24,6 +24,7 @@ mod object_store;
 mod overhead;
 mod predictions;
 mod profile;
+mod reads;
 mod replace;
 mod repositories;
 mod restart;
@@ -47,6 +48,7 @@ pub(crate) async fn run(args: &Args) -> ExitCode {
     machine(args);
     let all = [
         Benchmark::Tasks,
+        Benchmark::Reads,
         Benchmark::Latency,
         Benchmark::Profile,
         Benchmark::Logs,
@@ -106,6 +108,7 @@ async fn one(row: Benchmark, args: &Args) -> Result<(), BenchError> {
     match row {
         Benchmark::All => Ok(()),
         Benchmark::Tasks => tasks::measure(args).await,
+        Benchmark::Reads => reads::measure(args).await,
         Benchmark::Latency => latency::measure(args).await,
         Benchmark::Profile => profile::measure(args).await,
         Benchmark::Logs => logs::measure(args).await,

@@ -242,15 +242,26 @@ pub(crate) fn program(args: &Args) -> Result<PathBuf, BenchError> {
     })
 }
 
+/// Returns the arguments that measure the binary of `--earlier`, on the same disk.
+pub(crate) fn earlier_args(args: &Args) -> Result<Option<Args>, BenchError> {
+    let Some(runyard) = args.earlier.clone() else { return Ok(None) };
+    Ok(Some(Args { runyard, dir: Some(base_folder(args)?), ..args.clone() }))
+}
+
 /// Creates a temporary directory on the measured disk.
 ///
 /// The default is not under `/tmp`, because a stage has a private `/tmp` and would not see its
 /// marker file there.
 pub(crate) fn folder(args: &Args) -> Result<tempfile::TempDir, BenchError> {
-    let beside =
-        || program(args)?.parent().map(Path::to_path_buf).ok_or_else(|| "no folder".into());
-    let base = args.dir.clone().map_or_else(beside, Ok::<_, BenchError>)?;
-    Ok(tempfile::Builder::new().prefix("runyard-bench-").tempdir_in(base.canonicalize()?)?)
+    let base = base_folder(args)?.canonicalize()?;
+    Ok(tempfile::Builder::new().prefix("runyard-bench-").tempdir_in(base)?)
+}
+
+fn base_folder(args: &Args) -> Result<PathBuf, BenchError> {
+    match &args.dir {
+        Some(dir) => Ok(dir.clone()),
+        None => Ok(program(args)?.parent().ok_or("no folder")?.to_path_buf()),
+    }
 }
 
 /// Initializes a cluster in `root/server` and writes its CA certificate to `root/ca.pem`.

@@ -53,7 +53,7 @@ pub(crate) async fn measure(args: &Args) -> Result<(), BenchError> {
 }
 
 /// The agent removes a workspace after the run has ended, and that counts too.
-fn cpu_seconds_once_idle(pid: u32) -> f64 {
+pub(super) fn cpu_seconds_once_idle(pid: u32) -> f64 {
     loop {
         let before = own_cpu_seconds(pid);
         std::thread::sleep(Duration::from_secs(3));

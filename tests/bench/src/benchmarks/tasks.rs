@@ -7,7 +7,7 @@ use crate::BenchError;
 use crate::args::Args;
 use crate::baselines::{HyperQueue, shell, xargs};
 use crate::client::pipeline;
-use crate::cluster::{BenchCluster, folder};
+use crate::cluster::{BenchCluster, earlier_args, folder};
 use crate::processes::own_cpu_seconds;
 use crate::stats::{Samples, Threshold, goal, heading, line};
 
@@ -31,8 +31,15 @@ async fn compare(args: &Args, task_count: usize) -> Result<(), BenchError> {
     let mut runs = Vec::new();
     let (mut xargs_rates, mut hq_rates) = (Samples::default(), Samples::default());
     let mut ratios = Samples::default();
+    let earlier = earlier_args(args)?;
+    let (mut earlier_rates, mut earlier_ratios) = (Samples::default(), Samples::default());
     for _ in 0..args.rounds {
         let run = time_run(args, task_count).await?;
+        if let Some(earlier) = &earlier {
+            let seconds = time_run(earlier, task_count).await?.elapsed;
+            earlier_rates.push(rate(seconds));
+            earlier_ratios.push(seconds / run.elapsed);
+        }
         if let Some(mut hq) = HyperQueue::start(&args.hq)? {
             let seconds = hq.tasks(task_count)?.seconds;
             hq_rates.push(rate(seconds));
@@ -50,6 +57,11 @@ async fn compare(args: &Args, task_count: usize) -> Result<(), BenchError> {
     line("  coordinator's CPU, ms a task", &ms_per_task(|run| run.coordinator_cpu));
     line("  agent's CPU, ms a task", &ms_per_task(|run| run.agent_cpu));
     line("xargs -P2", &xargs_rates.spread(0));
+    if !earlier_rates.is_empty() {
+        line("the earlier binary", &earlier_rates.spread(0));
+        line("  ratio in each round", &earlier_ratios.spread(2));
+        goal("of the earlier binary's rate", earlier_ratios.median(), Threshold::AtLeast(0.95), 2);
+    }
     if !hq_rates.is_empty() {
         line("HyperQueue", &hq_rates.spread(0));
         line("  ratio in each round", &ratios.spread(2));
