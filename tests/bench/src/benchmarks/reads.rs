@@ -88,9 +88,13 @@ fn write_project(args: &Args, place: Place, code: &Path, host: &Path) -> Result<
     std::fs::create_dir(code)?;
     generate(&code.join(data), args.read_files, 2 << 10)?;
 
-    let (python, reader) = match &args.torch {
-        Some(python) => (std::path::absolute(python)?, "torch"),
-        None => ("python3".into(), "plain"),
+    let (environment, reader) = match &args.torch {
+        Some(python) => {
+            let python = std::path::absolute(python)?;
+            let venv = python.ancestors().nth(2).ok_or("--torch needs VENV/bin/python")?;
+            (format!("python: {{ venv: '{}' }}", venv.display()), "torch")
+        }
+        None => (String::new(), "plain"),
     };
     // The parameter keeps each round from coming from the cache.
     let pipeline = format!(
@@ -101,11 +105,11 @@ stages:
   read:
     run: |
       echo \"round $RUNYARD_PARAM_ROUND\"
-      '{}' read.py '{}' {reader}
+      python3 read.py '{}' {reader}
     resources: {{ cpu: 2 }}
     cache: true
+    {environment}
 ",
-        python.display(),
         data.display()
     );
     std::fs::write(code.join("runyard.yaml"), pipeline)?;
