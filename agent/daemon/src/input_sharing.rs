@@ -218,11 +218,11 @@ fn probe_methods(
 
     let layer = PlaceholderLayer::create(scratch, &workspace)?;
     layer.attach(&file, &content, PROBE_CONTENT.len() as u64)?;
-    let watch = OpenWatch::start([File::open(&content)]);
+    let watch = OpenWatch::start([content]);
     if overlay_of(&layer, &workspace).read(&path)? != PROBE_CONTENT {
         return Err(io::Error::other("the kernel ignores `metacopy`"));
     }
-    *reports_overlay_opens = watch.is_ok_and(OpenWatch::saw_open);
+    *reports_overlay_opens = watch.is_ok_and(|watch| watch.finish() == [true]);
     Ok(SharingMethod::Overlay)
 }
 

@@ -1,48 +1,102 @@
-//! Observes with inotify whether any process opens one of some files.
+//! Observes with inotify which of some files any process opens.
 //!
 //! A watch is on a file's inode, so it holds for every path, mount and container, and also if the file
 //! is only mapped or cloned. Access times miss clones and read-only mounts.
+//!
+//! The kernel removes a one-shot watch at its first event. So the queue is never read and may overflow,
+//! and every doubt counts as an open, such as a file that was deleted.
 
-use std::fs::File;
+use std::collections::BTreeSet;
 use std::io;
-use std::os::fd::AsRawFd as _;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, LazyLock, OnceLock};
 
-use nix::errno::Errno;
-use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
+use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify, WatchDescriptor};
 
-/// A watch on some files. Dropping it blocks for a few milliseconds.
+/// Half of the user's watches. The workers' logs and the user's other programs need the rest.
+static WATCHES_MAX: LazyLock<usize> = LazyLock::new(|| {
+    let text = std::fs::read_to_string("/proc/sys/fs/inotify/max_user_watches").unwrap_or_default();
+    text.trim().parse::<usize>().unwrap_or(8192) / 2
+});
+static WATCHES_USED: AtomicUsize = AtomicUsize::new(0);
+
+/// A watch on some files. Its methods block.
 #[derive(Debug)]
-pub(crate) struct OpenWatch(Inotify);
+pub(crate) struct OpenWatch {
+    inotify: Arc<Inotify>,
+    watches: Vec<WatchDescriptor>,
+}
 
 impl OpenWatch {
-    /// Closes `files`, and watches them from then on. Fails at the user's inotify limits. Blocks.
-    pub(crate) fn start(files: impl IntoIterator<Item = io::Result<File>>) -> io::Result<Self> {
-        let inotify = Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC)?;
+    /// Returns how many more files can be watched.
+    pub(crate) fn spare_files() -> usize {
+        WATCHES_MAX.saturating_sub(WATCHES_USED.load(Ordering::Relaxed))
+    }
+
+    /// Watches `files`, which must be closed. Fails at the user's inotify limits. Dropping the watch
+    /// blocks for a few milliseconds, because it closes an inotify instance.
+    pub(crate) fn start(files: impl IntoIterator<Item = PathBuf>) -> io::Result<Self> {
+        Self::add_watches(new_instance()?, files)
+    }
+
+    /// Watches `files` that no other watch covers. Such watches can all use one instance, which is
+    /// never closed.
+    pub(crate) fn start_unshared(files: impl IntoIterator<Item = PathBuf>) -> io::Result<Self> {
+        static INSTANCE: OnceLock<Arc<Inotify>> = OnceLock::new();
+        let inotify = match INSTANCE.get() {
+            Some(inotify) => inotify,
+            None => new_instance().map(|new| INSTANCE.get_or_init(|| new))?,
+        };
+        Self::add_watches(inotify.clone(), files)
+    }
+
+    fn add_watches(
+        inotify: Arc<Inotify>,
+        files: impl IntoIterator<Item = PathBuf>,
+    ) -> io::Result<Self> {
         // For a file that was opened through an overlay, some kernels report only the close.
-        let events = AddWatchFlags::IN_OPEN | AddWatchFlags::IN_CLOSE;
+        let events = AddWatchFlags::IN_OPEN | AddWatchFlags::IN_CLOSE | AddWatchFlags::IN_MOVE_SELF;
+        let mut watch = Self { inotify, watches: Vec::new() };
         for file in files {
-            let file = file?;
-            inotify.add_watch(format!("/proc/self/fd/{}", file.as_raw_fd()).as_str(), events)?;
+            if Self::spare_files() == 0 {
+                return Err(io::Error::other("the agent uses half of the user's inotify watches"));
+            }
+            let added = watch.inotify.add_watch(&file, events | AddWatchFlags::IN_ONESHOT)?;
+            watch.watches.push(added);
+            WATCHES_USED.fetch_add(1, Ordering::Relaxed);
         }
-
-        // Discard the events that the loop has caused.
-        while inotify.read_events().is_ok() {}
-        Ok(Self(inotify))
+        Ok(watch)
     }
 
-    /// Returns whether a file was opened.
-    pub(crate) fn saw_open(self) -> bool {
-        self.0.read_events().is_ok()
+    /// Returns for each file whether it was opened or moved. The processes in question must have ended.
+    pub(crate) fn finish(mut self) -> Vec<bool> {
+        self.remove_watches()
     }
 
-    /// Returns whether it is certain that no file was opened. The processes in question must have ended.
-    pub(crate) fn saw_no_open(self) -> bool {
-        matches!(self.0.read_events(), Err(Errno::EAGAIN))
+    fn remove_watches(&mut self) -> Vec<bool> {
+        let watches = std::mem::take(&mut self.watches);
+        WATCHES_USED.fetch_sub(watches.len(), Ordering::Relaxed);
+        // Hard links to one file have the same descriptor.
+        let mut unopened = BTreeSet::from_iter(watches.iter().copied());
+        unopened.retain(|watch| self.inotify.rm_watch(*watch).is_ok());
+        watches.iter().map(|watch| !unopened.contains(watch)).collect()
     }
+}
+
+impl Drop for OpenWatch {
+    fn drop(&mut self) {
+        self.remove_watches();
+    }
+}
+
+fn new_instance() -> io::Result<Arc<Inotify>> {
+    Ok(Arc::new(Inotify::init(InitFlags::IN_CLOEXEC)?))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs::File;
     use std::path::Path;
 
     use super::*;
@@ -58,9 +112,9 @@ mod tests {
             let dir = tempfile::tempdir().expect("a folder");
             let files = ["config", "weights", "other"].map(|name| dir.path().join(name));
             files.iter().for_each(|file| fs_err::write(file, "x").expect("written"));
-            let watch = OpenWatch::start(files[..2].iter().map(File::open)).expect("a watch");
+            let watch = OpenWatch::start(files.into_iter().take(2)).expect("a watch");
             action(dir.path()).expect("done");
-            watch.saw_no_open()
+            watch.finish() == [false, false]
         };
 
         assert!(saw_no_open(|dir| dir.read_dir()?.try_for_each(|it| it?.metadata().map(drop))));

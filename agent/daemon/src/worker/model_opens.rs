@@ -4,6 +4,7 @@
 //! adopted, or if another worker opens a shared file of the model in the meantime.
 
 use std::io;
+use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
 use std::sync::PoisonError;
 
@@ -48,7 +49,7 @@ pub(super) async fn watch(
     if (1..=FILES_MAX).contains(&count) && !is_hidden && !may_be_installed {
         let start = move || {
             let files = trees.iter().flat_map(|it| it.paths.iter().map(|path| (&it.folder, path)));
-            OpenWatch::start(files.map(open_content))
+            OpenWatch::start(files.map(content_path).collect::<io::Result<Vec<_>>>()?)
         };
         watch = blocking(start).await.ok().and_then(Result::ok);
     }
@@ -56,13 +57,15 @@ pub(super) async fn watch(
 }
 
 /// An overlay opens the content of a shared file, and not its placeholder.
-fn open_content((folder, path): (&PathBuf, &RelPath)) -> io::Result<std::fs::File> {
-    RootDir::open(folder).and_then(|folder| folder.open_file(path)).map_err(io::Error::other)
+fn content_path((folder, path): (&PathBuf, &RelPath)) -> io::Result<PathBuf> {
+    let opened = RootDir::open(folder).and_then(|folder| folder.open_file(path));
+    let content = opened.map_err(io::Error::other)?;
+    std::fs::read_link(format!("/proc/self/fd/{}", content.as_raw_fd()))
 }
 
 /// Ends the watch of an evaluation whose server has exited. Returns whether it opened no file.
 pub(super) async fn is_unopened(evaluation: &WorkerHandle) -> bool {
     let watch = evaluation.model_watch.lock().unwrap_or_else(PoisonError::into_inner).take();
     let Some(watch) = watch else { return false };
-    blocking(move || watch.saw_no_open()).await.unwrap_or(false)
+    blocking(move || !watch.finish().contains(&true)).await.unwrap_or(false)
 }

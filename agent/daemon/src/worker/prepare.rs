@@ -15,7 +15,8 @@ use super::ports::reserve_port;
 use super::prepared::PreparedWorker;
 use super::{
     WorkerContext, WorkerHandle, container, directory, download_progress, entrypoint, examples,
-    inputs, kept_files, model_opens, node_faults, overlays, private_server, python_env, snapshot,
+    inputs, kept_files, model_opens, node_faults, overlays, private_server, python_env, reads,
+    snapshot,
 };
 use crate::checkpoints;
 use crate::containers::PullRequester;
@@ -255,6 +256,7 @@ async fn fetch_all(
         job.fetch_counter.announce(code.bytes());
         let fetched = downloader.fetch_listing(&code, &work).await;
         fetched.map_err(|error| fetch_failure("code", &error))?;
+        reads::watch_snapshot(job, &code, &work);
     }
 
     let mut placer = TreePlacer::new(ctx, job);
@@ -278,6 +280,9 @@ async fn fetch_all(
     }
     prepared.placed_files = std::mem::take(&mut placer.placed_files);
     prepared.overlay = placer.finish().await?;
+    if prepared.overlay.is_some() && !ctx.stores.input_sharing.reports_overlay_opens {
+        drop(reads::take_snapshot_watch(job));
+    }
 
     let mount_user = ctx.stage_user(job).filter(|_| !prepared.mounts.is_empty()).cloned();
     let notes = examples::prepare(&spec, workspace, snapshot_files, mount_user).await?;

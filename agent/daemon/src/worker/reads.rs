@@ -1,15 +1,26 @@
 //! Observes what a worker reads, for the stage cache.
 
+mod snapshot_watch;
+
+use std::path::Path;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
+use runyard_blobs::TreeListing;
 use runyard_transport::task::blocking;
 use runyard_types::{OpenedFiles, TaskReads};
 
+use self::snapshot_watch::SnapshotWatch;
 use super::{WorkerContext, WorkerHandle};
+use crate::open_watch::OpenWatch;
+
+/// Maximum number of watched files in one snapshot. Each costs its reader a few microseconds.
+const WATCHED_FILES_MAX: usize = 20_000;
 
 /// The observation of one worker, or of its server.
 #[derive(Debug, Default)]
 pub(super) struct ReadObserver {
+    /// Absent for an adopted worker.
+    snapshot: Mutex<Option<SnapshotWatch>>,
     /// Set once the worker has ended.
     result: OnceLock<TaskReads>,
 }
@@ -20,13 +31,29 @@ fn is_observed(part: &WorkerHandle) -> bool {
     part.is_private_server() || (spec.serve.is_none() && spec.preparation.is_empty())
 }
 
+/// Starts to watch the `code` that was just written to `work`. What the rest of the preparation opens
+/// counts too, such as requirements and test examples. Blocks.
+pub(super) fn watch_snapshot(part: &WorkerHandle, code: &TreeListing, work: &Path) {
+    if is_observed(part) {
+        let files = code.files.iter().map(|file| file.path.as_str().to_owned()).collect();
+        let limit = WATCHED_FILES_MAX.min(OpenWatch::spare_files() / 2);
+        let watch = SnapshotWatch::start(work, files, limit);
+        *part.reads.snapshot.lock().unwrap_or_else(PoisonError::into_inner) = watch;
+    }
+}
+
+/// Takes the watch on the snapshot of `part`. Once that is dropped, the whole snapshot counts.
+pub(super) fn take_snapshot_watch(part: &WorkerHandle) -> Option<SnapshotWatch> {
+    part.reads.snapshot.lock().unwrap_or_else(PoisonError::into_inner).take()
+}
+
 /// Called just before the shim of `part`, a worker or its evaluation server, is launched. Blocks.
 pub(super) fn before_start(_ctx: &WorkerContext, part: &WorkerHandle) {
     if !is_observed(part) {}
 }
 
-/// Ends the observation of a worker without processes, also of an adopted one. Must come before the
-/// agent opens the worker's files. Only the first call counts.
+/// Ends the observation of a worker without processes, also of an adopted one. Only the first call
+/// counts. It must follow the upload of the outputs, which can be links to files of the snapshot.
 pub(super) async fn after_exit(ctx: &Arc<WorkerContext>, worker: &Arc<WorkerHandle>) {
     if !is_pending(worker) {
         return;
@@ -41,12 +68,14 @@ fn collect(_ctx: &WorkerContext, worker: &WorkerHandle) -> TaskReads {
     let files = opened_files(worker);
     let server_files = worker.server.as_deref().and_then(opened_files);
     // `files` and `server_files` are exact here. They are folded afterwards.
-    TaskReads { files, server_files, ..TaskReads::default() }
+    TaskReads { files, server_files, ..TaskReads::default() }.bounded()
 }
 
 /// Ends the watch on the snapshot of `part`. Returns `None` if it had none. Blocks.
-fn opened_files(_part: &WorkerHandle) -> Option<OpenedFiles> {
-    None
+fn opened_files(part: &WorkerHandle) -> Option<OpenedFiles> {
+    let has_no_snapshot = part.spec().code_root.is_empty();
+    let opened = take_snapshot_watch(part).map(SnapshotWatch::finish);
+    opened.or_else(|| has_no_snapshot.then(OpenedFiles::default))
 }
 
 /// Returns whether [`after_exit`] has yet to run.

@@ -34,7 +34,10 @@ pub(crate) async fn supervise(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>)
     }
     job.set_finished();
     device_handover::leave_devices(ctx, job).await;
-    reads::after_exit(ctx, job).await;
+    // Without outputs, the result may then be published on the fast path.
+    if job.spec().outputs.is_empty() && job.spec().results.is_empty() {
+        reads::after_exit(ctx, job).await;
+    }
 
     ctx.outbox.update_later(&job.key, |report| report.wedged.clear());
     ctx.inbox.send_input(CoreInput::Ended { key: job.key.clone() }).await;

@@ -1,0 +1,93 @@
+//! Finds out which files of a code snapshot are opened in a working directory.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use runyard_types::OpenedFiles;
+
+use crate::open_watch::OpenWatch;
+
+/// A watch on the files of one snapshot.
+#[derive(Debug)]
+pub(in crate::worker) struct SnapshotWatch {
+    watch: OpenWatch,
+    /// The files of `watch`, in its order.
+    watched: BTreeSet<String>,
+    /// What counts as opened without being watched.
+    unwatched: OpenedFiles,
+}
+
+impl SnapshotWatch {
+    /// Watches at most `limit` of the `files` in `work`; the largest folders count as opened instead.
+    /// Returns `None` if that is impossible. Blocks.
+    pub(super) fn start(work: &Path, files: BTreeSet<String>, limit: usize) -> Option<Self> {
+        let files = OpenedFiles(files);
+        let (folders, watched): (BTreeSet<String>, BTreeSet<String>) =
+            files.folded(limit)?.0.into_iter().partition(|path| path.ends_with('/'));
+        let mut unwatched = OpenedFiles(folders);
+        let bytecode = files.0.iter().filter(|it| it.ends_with(".pyc") && unwatched.contains(it));
+        let sources: Vec<String> = bytecode.filter_map(|path| python_source(path)).collect();
+        unwatched.0.extend(sources);
+
+        match OpenWatch::start_unshared(watched.iter().map(|path| work.join(path))) {
+            Ok(watch) => Some(Self { watch, watched, unwatched }),
+            Err(error) => {
+                tracing::warn!(%error, "failed to watch a snapshot, so all of its files count as read; check the sysctls `fs.inotify.*`");
+                None
+            }
+        }
+    }
+
+    /// Ends the watch, and returns the files that count as opened. Blocks.
+    pub(super) fn finish(self) -> OpenedFiles {
+        let Self { watch, watched, unwatched: mut opened } = self;
+        for (path, was_opened) in watched.into_iter().zip(watch.finish()) {
+            if was_opened {
+                opened.0.extend(python_source(&path));
+                opened.0.insert(path);
+            }
+        }
+        opened
+    }
+}
+
+/// Returns the source of a file in `__pycache__`. Python only calls `stat` on it.
+fn python_source(path: &str) -> Option<String> {
+    let (folder, name) = path.strip_suffix(".pyc")?.rsplit_once("__pycache__/")?;
+    Some(format!("{folder}{}.py", name.split('.').next()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn opened_moved_and_unwatched_files_count_with_the_sources_of_bytecode() {
+        // A child that another test is starting would close the files later.
+        if runyard_testkit::delegate_to_own_process() {
+            return;
+        }
+
+        let dir = tempfile::tempdir().expect("a folder");
+        let at = |path: &str| dir.path().join(path);
+        let bytecode = "lib/__pycache__/net.cpython-312.pyc";
+        let named = ["README.md", "linked", "moved", "lib/net.py", "lib/other.py", bytecode];
+        let images = (0..20).map(|number| format!("data/{number}.png"));
+        let files: BTreeSet<String> = named.map(String::from).into_iter().chain(images).collect();
+        for file in files.iter().map(|path| at(path)) {
+            fs_err::create_dir_all(file.parent().expect("a parent")).expect("made");
+            fs_err::write(file, "x").expect("written");
+        }
+        std::os::unix::fs::symlink("linked", at("link")).expect("linked");
+
+        assert!(SnapshotWatch::start(dir.path(), files.clone(), 2).is_none());
+        let watch = SnapshotWatch::start(dir.path(), files, 10).expect("a watch");
+        fs_err::metadata(at("README.md")).expect("found");
+        fs_err::read(at("link")).expect("read");
+        fs_err::read(at(bytecode)).expect("read");
+        fs_err::rename(at("moved"), at("output")).expect("moved");
+
+        let opened = Vec::from_iter(watch.finish().0);
+        assert_eq!(opened, ["data/", bytecode, "lib/net.py", "linked", "moved"]);
+    }
+}
