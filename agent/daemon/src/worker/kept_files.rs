@@ -12,11 +12,13 @@ mod sources;
 mod tensorboard_files;
 #[cfg(test)]
 mod tests;
-mod unkept;
+mod undeclared;
 mod wandb_runs;
 
 pub(super) use baseline::record_baseline;
-pub(super) use unkept::{has_no_unkept_files, record_start_paths, unkept_files_notice};
+pub(super) use undeclared::{
+    has_no_undeclared_files, may_have_undeclared_files, record_start_paths,
+};
 
 use std::sync::Arc;
 
@@ -34,8 +36,9 @@ use crate::checkpoints;
 use crate::state_dir::AgentPaths;
 use crate::worker_layout;
 
-/// The most that a worker keeps of W&B's offline runs, and of TensorBoard's files.
-const LOGGER_BYTES_MAX: u64 = 2_000_000_000;
+/// The most that a worker keeps of W&B's offline runs, of TensorBoard's files, and of the undeclared
+/// files beside a model.
+const SIDE_FILES_BYTES_MAX: u64 = 2_000_000_000;
 /// The entries that a search for W&B's runs visits without a blocking thread.
 const QUICK_SEARCH_ENTRIES_MAX: usize = 64;
 
@@ -63,8 +66,8 @@ pub(super) fn check_quickly(
     if spec.shell_host.is_some()
         || may_fail && may_have_outputs(&spec, &worker.workspace(paths))
         || !end.has_succeeded
-            && unkept::keeps_after_crash(&spec)
-            && !has_no_unkept_files(paths, worker)
+            && undeclared::keeps_after_crash(&spec)
+            && !has_no_undeclared_files(paths, worker)
         || end.was_stop_requested && spec.checkpoints.is_some()
     {
         return Some(true);
@@ -152,7 +155,8 @@ async fn upload_planned(ctx: &Arc<WorkerContext>, worker: &Arc<WorkerHandle>) {
     let mut bytes_left = if is_shell { plan.shell_bytes_max } else { plan.bytes_max };
     for source in sources.unwrap_or_default() {
         let shared_limit = ByteLimit { bytes: bytes_left, name: plan.limit_name.clone() };
-        let limit = own_limit(source.kind, &worker.spec()).filter(|own| own.bytes <= bytes_left);
+        let limit =
+            own_limit(source.kind, &worker.spec(), &plan).filter(|own| own.bytes <= bytes_left);
         let stored = store(ctx, worker, source, limit.unwrap_or(shared_limit)).await;
         bytes_left = bytes_left.saturating_sub(stored.bytes);
         if !stored.root.is_empty() || !stored.note.is_empty() {
@@ -186,20 +190,21 @@ fn list_sources(
     let exit = worker.read_exit_status(paths).ok().flatten();
     let has_finished = exit.is_some_and(|exit| exit.code == Some(0));
     if plan.has_succeeded
-        || plan.keeps_partial && (has_finished || unkept::keeps_after_crash(&spec))
+        || plan.keeps_partial && (has_finished || undeclared::keeps_after_crash(&spec))
     {
-        sources.extend(unkept::list_undeclared(&folder, &spec, plan.has_succeeded));
+        sources.extend(undeclared::list(&folder, &spec, plan.has_model));
     }
     sources.extend(FileSource::of_logger(SourceKind::Tensorboard, &workspace, event_files));
     sources
 }
 
-fn own_limit(kind: SourceKind, spec: &WorkerSpec) -> Option<ByteLimit> {
+fn own_limit(kind: SourceKind, spec: &WorkerSpec, plan: &KeepPlan) -> Option<ByteLimit> {
     let (bytes, subject) = match kind {
+        SourceKind::Undeclared if plan.has_model => (SIDE_FILES_BYTES_MAX, "files beside a model"),
         SourceKind::Partial | SourceKind::Undeclared => return None,
         SourceKind::Changes => (spec.shell_host.as_ref()?.changes_bytes_max, "a shell's changes"),
-        SourceKind::Wandb => (LOGGER_BYTES_MAX, "W&B's runs"),
-        SourceKind::Tensorboard => (LOGGER_BYTES_MAX, "TensorBoard's files"),
+        SourceKind::Wandb => (SIDE_FILES_BYTES_MAX, "W&B's runs"),
+        SourceKind::Tensorboard => (SIDE_FILES_BYTES_MAX, "TensorBoard's files"),
     };
     Some(ByteLimit { bytes, name: format!("the limit for {subject} ({})", ByteSize(bytes)) })
 }

@@ -69,7 +69,7 @@ pub(crate) fn try_publish_inline(
     }
     let end = WorkerEnd { has_succeeded: outcome == Outcome::Succeeded, was_stop_requested };
     report.has_files_to_keep = kept_files::check_quickly(&ctx.paths, worker, end)?;
-    if end.has_succeeded && !kept_files::has_no_unkept_files(&ctx.paths, worker) {
+    if end.has_succeeded && !kept_files::has_no_undeclared_files(&ctx.paths, worker) {
         return None;
     }
     if !metric_merge::has_nothing_to_merge(&ctx.paths, worker) {
@@ -226,11 +226,8 @@ async fn collect_result(
         return Ok(());
     }
 
-    // This comes before the upload, because it often explains a missing output.
-    if let Some((notice, may_upload)) = kept_files::unkept_files_notice(&ctx.paths, worker).await {
-        report.has_files_to_keep = may_upload;
-        add_warning(report, notice);
-    }
+    // This comes before the upload, because a missing output is probably among these files.
+    report.has_files_to_keep = kept_files::may_have_undeclared_files(&ctx.paths, worker).await;
     if has_outputs(&ctx.paths, worker, &spec) {
         report.outputs = upload_outputs(ctx, worker, &spec, report).await?;
     }

@@ -31,6 +31,7 @@ impl SourceKind {
     /// Returns the name in the protocol.
     pub(super) fn as_str(self) -> &'static str {
         match self {
+            // The leader gives the undeclared files of a successful attempt their own kind.
             Self::Partial | Self::Undeclared => "partial",
             Self::Changes => "changes",
             Self::Wandb => "wandb",
@@ -162,12 +163,6 @@ pub(super) fn list(spec: &WorkerSpec, workspace: &Workspace) -> Vec<FileSource> 
     let outputs = spec.outputs.iter().filter(|_| spec.collect_outputs);
     let outputs = outputs.map(|output| list_output(&work, spec, output, &mounts));
     outputs.chain(spec.collect_results.then(|| list_results(spec, workspace))).collect()
-}
-
-/// Returns whether an output is missing, or has only empty files. Blocks.
-pub(super) fn is_output_empty(work: &Path, spec: &WorkerSpec, output: &OutputSpec) -> bool {
-    let files = list_output(work, spec, output, &[]).files;
-    files.iter().all(|(_, FileVersion(_, bytes, ..))| *bytes == 0)
 }
 
 fn list_working_directory(work: &Path, mounts: &[RelPath]) -> FileSource {

@@ -41,6 +41,14 @@ pub(super) async fn upload_outputs(
     let workspace = worker.workspace(&ctx.paths);
     let declared = if spec.collect_outputs { spec.outputs.as_slice() } else { &[] };
     for output in declared {
+        if spec.optional_outputs.contains(&output.name) {
+            let (work, output, spec) = (workspace.work_dir(), output.clone(), worker.spec());
+            let found = blocking(move || output_files::find(&work, &output, &spec.inputs)).await?;
+            if found.is_ok_and(|found| found.entries.is_empty()) {
+                continue;
+            }
+        }
+
         let label = format!("output `{}`", output.name);
         let tree = upload_output(ctx, worker, output, &label).await?;
         if tree.files == 0 && spec.rank == 0 {

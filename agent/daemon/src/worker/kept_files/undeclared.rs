@@ -1,37 +1,33 @@
-//! Finds the files that a stage writes in its working directory and that no output keeps. If the
-//! stage lacks an output, its model is probably among them, so they become a partial output.
+//! Finds a stage's *undeclared files*: those that it writes in its working directory, outside its outputs.
 //!
 //! A file's *stamp* is its size and modification time, and is compared with its stamp at the start. A
 //! recent time cannot identify a new file: archives restore old times, and a short stage ends within one
 //! tick of the file clock.
 
 mod companions;
-mod notice;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap};
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use runyard_blobs::RelPath;
-use runyard_blobs::files::{
-    ENVIRONMENT_MARKERS, ExcludeFilter, RootDir, TOOL_CACHES, resolve_link,
-};
+use runyard_blobs::files::{ENVIRONMENT_MARKERS, ExcludeFilter, RootDir, TOOL_CACHES};
 use runyard_pipeline::output_path::OutputMatcher;
-use runyard_proto::agent::{OutputSpec, WorkerSpec};
+use runyard_proto::agent::WorkerSpec;
 use runyard_proto::unkept_notice::UNDECLARED_FILES;
 use runyard_runtime::workspace::Workspace;
 use runyard_text::{InvalidText, decode_text, numbered_checkpoint};
 use runyard_transport::task::blocking;
 
-use super::sources::{FileSource, FileVersion, SourceKind, is_output_empty};
+use super::sources::{FileSource, FileVersion, SourceKind};
 use crate::metrics::is_event_file;
 use crate::stage_files;
 use crate::state_dir::AgentPaths;
 use crate::worker::WorkerHandle;
-use crate::worker::file_walk::{WalkEntry, walk};
+use crate::worker::file_walk::{ENTRIES_MAX, WalkEntry, walk};
 use crate::worker::input_plan::destination_of;
 use crate::worker::snapshot::list_files;
 use crate::worker_layout::{START_PATHS_FILE, WORKSPACE_DIR};
@@ -39,8 +35,8 @@ use crate::worker_layout::{START_PATHS_FILE, WORKSPACE_DIR};
 /// Gitignore patterns in the working directory, for files that the user does not want.
 const SCRATCH_FILE: &str = ".runyardscratch";
 const SCRATCH_BYTES_MAX: u64 = 16 << 10;
-/// The most entries that one walk visits. The worker's devices wait for it.
-const ENTRIES_MAX: usize = 100_000;
+/// The most entries that the search before the worker's result visits.
+const SEARCH_ENTRIES_MAX: usize = 100_000;
 /// The most entries that the walk before an upload visits. No device waits for it.
 const UPLOAD_ENTRIES_MAX: usize = 10_000_000;
 /// The most undeclared files that a worker keeps.
@@ -55,55 +51,64 @@ const TOOL_ENDINGS: [&str; 3] = [".egg-info", ".lock", ".pyc"];
 /// Lightning's copy of the parameters, which it writes beside its event files.
 const LOGGER_FILE: &str = "hparams.yaml";
 
-/// Records the paths that a prepared worker starts with. After a failure, it gets no notice. Blocks.
+/// Records the paths that a prepared worker starts with. After a failure, it keeps no undeclared files. Blocks.
 pub(in crate::worker) fn record_start_paths(paths: &AgentPaths, worker: &WorkerHandle) {
     let (folder, spec) = (worker.folder(paths), worker.spec());
     if is_checked(&spec) && starts_with_files(&spec) {
-        let _ = UnkeptSearch::new(&folder, &spec).save_start_paths();
+        let _ = FileSearch::new(&folder, &spec).save_start_paths();
     }
 }
 
-/// Returns whether a few small reads show that a worker has left no such files.
-pub(in crate::worker) fn has_no_unkept_files(paths: &AgentPaths, worker: &WorkerHandle) -> bool {
-    let spec = worker.spec();
-    !is_checked(&spec)
-        || (UnkeptSearch::new(&worker.folder(paths), &spec))
-            .find(super::QUICK_SEARCH_ENTRIES_MAX)
-            .is_none_or(|found| found.files.is_empty() && !found.is_truncated)
-}
-
-/// Returns the notice about the files that a worker's command has left, if there are any, and
-/// whether they may have to be uploaded.
-pub(in crate::worker) async fn unkept_files_notice(
+/// Returns whether a few small reads show that a worker has no undeclared files.
+pub(in crate::worker) fn has_no_undeclared_files(
     paths: &AgentPaths,
     worker: &WorkerHandle,
-) -> Option<(String, bool)> {
-    let (folder, spec) = (worker.folder(paths), worker.spec());
-    if !is_checked(&spec) {
-        return None;
-    }
-    let search = move || {
-        let search = UnkeptSearch::new(&folder, &spec);
-        // The leader may still fail the attempt.
-        let has_succeeded = false;
-        Some((search.notice(ENTRIES_MAX)?, search.lacks_output(has_succeeded)))
-    };
-    blocking(search).await.ok()?
+) -> bool {
+    let spec = worker.spec();
+    !is_checked(&spec)
+        || !FileSearch::new(&worker.folder(paths), &spec).may_find(super::QUICK_SEARCH_ENTRIES_MAX)
 }
 
-/// Lists the undeclared files of a worker that lacks an output. Blocks.
-pub(super) fn list_undeclared(
-    folder: &Path,
-    spec: &WorkerSpec,
-    has_succeeded: bool,
-) -> Option<FileSource> {
-    let search = UnkeptSearch::new(folder, spec);
-    let is_wanted = is_checked(spec) && search.lacks_output(has_succeeded);
-    let mut source = is_wanted.then(|| search.list_newest(UPLOAD_FILES_MAX))??;
+/// Returns whether a worker may have undeclared files.
+pub(in crate::worker) async fn may_have_undeclared_files(
+    paths: &AgentPaths,
+    worker: &WorkerHandle,
+) -> bool {
+    let (folder, spec) = (worker.folder(paths), worker.spec());
+    if !is_checked(&spec) {
+        return false;
+    }
+    let search = move || FileSearch::new(&folder, &spec).may_find(SEARCH_ENTRIES_MAX);
+    blocking(search).await.unwrap_or(true)
+}
+
+/// Lists a worker's undeclared files, the newest first. If it `has_model`, its numbered checkpoints were
+/// only steps towards that, and are left out. Blocks.
+pub(super) fn list(folder: &Path, spec: &WorkerSpec, has_model: bool) -> Option<FileSource> {
+    if !is_checked(spec) {
+        return None;
+    }
+    let mut source = FileSearch::new(folder, spec).list_newest(UPLOAD_FILES_MAX)?;
+    if has_model {
+        remove_numbered_checkpoints(&mut source);
+    }
     if !spec.secrets.is_empty() {
         remove_possible_credentials(&mut source);
     }
     Some(source)
+}
+
+fn remove_numbered_checkpoints(source: &mut FileSource) {
+    let mut removed = BTreeSet::new();
+    source.files.retain(|(path, _)| {
+        let checkpoint = numbered_checkpoint(path.as_str());
+        removed.extend(checkpoint.map(str::to_owned));
+        checkpoint.is_none()
+    });
+    if !removed.is_empty() {
+        let names = list_files(&Vec::from_iter(removed));
+        source.notes.push(format!("left out the numbered checkpoints {names}"));
+    }
 }
 
 /// Leaves out small text files, since a command may have written a secret to one. The agent no longer
@@ -122,30 +127,25 @@ fn remove_possible_credentials(source: &mut FileSource) {
     }
 }
 
-/// Returns whether undeclared files are kept although the command did not finish. A declared output is
-/// missing after most crashes, which does not suggest that its path is wrong.
+/// Returns whether undeclared files are kept although the command did not finish. Otherwise its
+/// partial outputs have what matters.
 pub(super) fn keeps_after_crash(spec: &WorkerSpec) -> bool {
-    spec.keeps_undeclared_files && spec.outputs.is_empty() && !logs_model(spec)
+    let logs_model = spec.fresh_paths.iter().any(|path| path.starts_with(LOGGED_MODEL_PREFIX));
+    spec.outputs.is_empty() && !logs_model
 }
 
-fn logs_model(spec: &WorkerSpec) -> bool {
-    spec.fresh_paths.iter().any(|path| path.starts_with(LOGGED_MODEL_PREFIX))
-}
-
-/// A shell keeps all of its changes, and only a gang's first worker knows all outputs.
+/// A shell keeps all of its changes.
 fn is_checked(spec: &WorkerSpec) -> bool {
-    super::can_keep_files(spec) && spec.shell_host.is_none() && spec.rank == 0
+    spec.keeps_undeclared_files && super::can_keep_files(spec) && spec.shell_host.is_none()
 }
 
 fn starts_with_files(spec: &WorkerSpec) -> bool {
     !spec.code_root.is_empty() || !spec.overlays.is_empty()
 }
 
-/// The result of a search.
-#[derive(Debug, Default)]
-struct UnkeptFiles {
-    /// The sizes and paths, the largest first.
-    files: Vec<(u64, RelPath)>,
+/// What a search has found besides the files.
+#[derive(Debug)]
+struct SearchFindings {
     /// Whether the search ended at its limit.
     is_truncated: bool,
     /// The stamp of each path at the start.
@@ -156,7 +156,7 @@ struct UnkeptFiles {
 
 /// A search in one worker's directory. Its methods block.
 #[derive(Debug)]
-struct UnkeptSearch<'a> {
+struct FileSearch<'a> {
     folder: &'a Path,
     work: PathBuf,
     spec: &'a WorkerSpec,
@@ -165,11 +165,12 @@ struct UnkeptSearch<'a> {
     kept_paths: Vec<RelPath>,
 }
 
-impl<'a> UnkeptSearch<'a> {
+impl<'a> FileSearch<'a> {
     fn new(folder: &'a Path, spec: &'a WorkerSpec) -> Self {
         let outputs = spec.outputs.iter().map(|output| &output.path);
         let checkpoint = spec.checkpoints.iter().map(|rule| &rule.path);
-        let kept = outputs.chain(&spec.results).chain(checkpoint);
+        // In a gang, the fresh paths also have the outputs that come only from the first worker.
+        let kept = outputs.chain(&spec.results).chain(checkpoint).chain(&spec.fresh_paths);
         Self {
             folder,
             work: Workspace::open(&folder.join(WORKSPACE_DIR)).work_dir(),
@@ -204,25 +205,11 @@ impl<'a> UnkeptSearch<'a> {
         Some(std::iter::from_fn(|| fields.next().zip(fields.next())).collect())
     }
 
-    fn notice(&self, entries_max: usize) -> Option<String> {
-        let mut found = self.find(entries_max).filter(|found| !found.files.is_empty())?;
-        self.remove_link_targets(&mut found, entries_max);
-        // Beside a model that is kept, the checkpoints on the way to it are not worth a warning.
-        let is_kept_model =
-            |it: &OutputSpec| it.kind == "model" && !is_output_empty(&self.work, self.spec, it);
-        if self.spec.outputs.iter().any(is_kept_model) {
-            found.files.retain(|(_, path)| numbered_checkpoint(path.as_str()).is_none());
-        }
-        (!found.files.is_empty()).then(|| notice::describe(self, &found))
-    }
-
-    /// Returns whether the worker keeps its undeclared files for lack of an output.
-    fn lacks_output(&self, has_succeeded: bool) -> bool {
-        let spec = self.spec;
-        // Only the leader knows whether a model was logged, and it fails the attempt if not.
-        let is_lacking = if logs_model(spec) { !has_succeeded } else { spec.outputs.is_empty() };
-        spec.keeps_undeclared_files
-            && (is_lacking || spec.outputs.iter().any(|it| is_output_empty(&self.work, spec, it)))
+    /// Returns whether one of the first `entries_max` entries is a written file, or there are more.
+    fn may_find(&self, entries_max: usize) -> bool {
+        let mut has_file = false;
+        let found = self.visit_written(entries_max, |_, _| has_file = true);
+        has_file || found.is_some_and(|found| found.is_truncated)
     }
 
     /// Lists the written files, the newest first. A command downloads its data before it saves its
@@ -251,16 +238,10 @@ impl<'a> UnkeptSearch<'a> {
         } else if self.spec.outputs.is_empty() {
             companions::add(self, &found.start_paths, &mut source, files_max);
         }
+        let scratch_note = |error| format!("ignored `{SCRATCH_FILE}`: {error}");
+        source.notes.extend(found.scratch_error.map(scratch_note));
         source.is_directory = true;
         Some(source)
-    }
-
-    fn find(&self, entries_max: usize) -> Option<UnkeptFiles> {
-        let mut files = Vec::new();
-        let found =
-            self.visit_written(entries_max, |path, file| files.push((file.len(), path.clone())))?;
-        files.sort_by(|a, b| b.0.cmp(&a.0).then_with(|| a.1.cmp(&b.1)));
-        Some(UnkeptFiles { files, ..found })
     }
 
     /// Passes each written file to `visit`, and returns the other findings. Returns `None` if it
@@ -269,13 +250,14 @@ impl<'a> UnkeptSearch<'a> {
         &self,
         entries_max: usize,
         mut visit: impl FnMut(&RelPath, &Metadata),
-    ) -> Option<UnkeptFiles> {
+    ) -> Option<SearchFindings> {
         if self.kept_paths.iter().any(RelPath::is_empty) {
             return None;
         }
         let root = RootDir::open(&self.work).ok()?;
         let start_paths = self.load_start_paths()?;
-        let (kept, scratch) = (matchers(&self.kept_paths), self.scratch_filter());
+        let kept = Vec::from_iter(self.kept_paths.iter().map(|it| OutputMatcher::new(it.as_str())));
+        let scratch = self.scratch_filter();
 
         let gaps = walk(&root, &RelPath::default(), entries_max, |found| {
             let path = found.path.as_str();
@@ -297,8 +279,8 @@ impl<'a> UnkeptSearch<'a> {
             true
         });
 
-        let (files, scratch_error) = (Vec::new(), scratch.err());
-        Some(UnkeptFiles { files, is_truncated: gaps.is_truncated, start_paths, scratch_error })
+        let scratch_error = scratch.err();
+        Some(SearchFindings { is_truncated: gaps.is_truncated, start_paths, scratch_error })
     }
 
     /// Returns whether an entry is an input, belongs to a tool, or has been read as metrics.
@@ -336,44 +318,9 @@ impl<'a> UnkeptSearch<'a> {
         let lines: Vec<_> = text.lines().map(str::to_owned).collect();
         ExcludeFilter::new(&lines).map(Some).map_err(|error| error.to_string())
     }
-
-    /// Removes the files that are kept through a symlink in, at or above a kept path.
-    fn remove_link_targets(&self, found: &mut UnkeptFiles, entries_max: usize) {
-        let Ok(root) = RootDir::open(&self.work) else { return };
-        let kept = matchers(&self.kept_paths);
-        let is_kept = |link: &str| {
-            kept.iter().any(|matcher| matcher.covers(link))
-                || self.kept_paths.iter().any(|path| is_below(path.as_str(), link))
-        };
-
-        let mut targets = HashSet::new();
-        walk(&root, &RelPath::default(), entries_max, |it| {
-            if it.entry.file_type().is_ok_and(|kind| kind.is_symlink())
-                && is_kept(it.path.as_str())
-                && let Ok(target) = resolve_link(&root, &it.path, &[])
-            {
-                targets.insert(target.as_str().to_owned());
-            }
-            it.is_dir && !self.is_ignored(it)
-        });
-        found.files.retain(|(_, path)| !prefixes(path.as_str()).any(|it| targets.contains(it)));
-    }
 }
 
 /// Returns a text that changes when the file is written.
 fn stamp(file: &Metadata) -> String {
     format!("{} {}.{}", file.len(), file.mtime(), file.mtime_nsec())
-}
-
-fn matchers(paths: &[RelPath]) -> Vec<OutputMatcher<'_>> {
-    paths.iter().map(|path| OutputMatcher::new(path.as_str())).collect()
-}
-
-fn is_below(path: &str, dir: &str) -> bool {
-    path.strip_prefix(dir).is_some_and(|rest| rest.starts_with('/'))
-}
-
-/// Returns the directories above `path`, the outermost first, and then `path` itself.
-fn prefixes(path: &str) -> impl Iterator<Item = &str> {
-    path.match_indices('/').map(|(end, _)| &path[..end]).chain([path])
 }

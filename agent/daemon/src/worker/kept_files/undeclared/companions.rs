@@ -1,4 +1,4 @@
-//! Adds the hidden files, empty files and links that an ad hoc command left among its results.
+//! Adds the hidden files, empty files and links that a command without outputs left among its results.
 //!
 //! Alone they are not worth keeping. But such a directory can become a pipeline's model, and must then
 //! be what an output would have been: a server may read `.hydra/config.yaml`, or a link `last.ckpt`.
@@ -9,12 +9,12 @@ use runyard_blobs::RelPath;
 use runyard_blobs::files::{RootDir, resolve_link};
 
 use super::super::sources::{FileSource, FileVersion};
-use super::{UPLOAD_ENTRIES_MAX, UnkeptSearch, prefixes};
+use super::{FileSearch, UPLOAD_ENTRIES_MAX};
 use crate::worker::file_walk::walk;
 
 /// Completes the directories of `source` that hold no code. Blocks.
 pub(super) fn add(
-    search: &UnkeptSearch<'_>,
+    search: &FileSearch<'_>,
     start_paths: &HashMap<String, String>,
     source: &mut FileSource,
     files_max: usize,
@@ -54,4 +54,9 @@ pub(super) fn add(
         companions.len() < files_max
     });
     source.files.extend(companions);
+}
+
+/// Returns the directories above `path`, the outermost first, and then `path` itself.
+fn prefixes(path: &str) -> impl Iterator<Item = &str> {
+    path.match_indices('/').map(|(end, _)| &path[..end]).chain([path])
 }
