@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use runyard_errors::Result;
-use runyard_proto::{unkept_notice, v1};
+use runyard_proto::v1;
 use runyard_types::states::TaskStatus;
 use tokio::time::Instant;
 
@@ -114,7 +114,6 @@ impl Progress {
             run_waiting_for: String::new(),
             shown_warnings: BTreeSet::new(),
             failed_sweeps: BTreeSet::new(),
-            expects_undeclared_files: false,
         }
     }
 
@@ -168,15 +167,9 @@ pub struct StageProgressBars {
     shown_warnings: BTreeSet<(String, String)>,
     /// The sweeps whose first failed trial has been shown.
     failed_sweeps: BTreeSet<String>,
-    expects_undeclared_files: bool,
 }
 
 impl StageProgressBars {
-    /// Omits the warning that files are kept without an output, as those of an ad hoc command are.
-    pub fn expect_undeclared_files(&mut self) {
-        self.expects_undeclared_files = true;
-    }
-
     /// Awaits `future`, and meanwhile redraws the elapsed times, or prints the lines that are due.
     ///
     /// # Cancel safety
@@ -255,17 +248,14 @@ impl StageProgressBars {
         for stage in &run.stages {
             // A short or cached task warns and ends between two updates.
             for task in &stage.tasks {
-                let mut warning = task.warning.clone();
-                if self.expects_undeclared_files && unkept_notice::announces_upload(&warning) {
-                    warning = unkept_notice::remove(&warning).unwrap_or(warning);
-                }
+                let warning = &task.warning;
                 if !warning.is_empty()
                     && self.shown_warnings.insert((stage.name.clone(), warning.clone()))
                 {
                     let line = format!(
                         "warning: {}: {}",
                         escape_controls(&task.key),
-                        escape_controls(&warning)
+                        escape_controls(warning)
                     );
                     self.progress.bars.suspend(|| self.progress.printer.warn(&line));
                 }

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use runyard_blobs::tree::Overlay;
 use runyard_blobs::{BlobStore, StoreError};
 use runyard_leader::context::LeaderContext;
 use runyard_leader::soft_state::LeaderSoftState;
@@ -49,6 +50,14 @@ impl LeaderContext for ReportContext {
         roots: &[Digest],
     ) -> Result<Digest, Arc<StoreError>> {
         self.store.merge_trees(project, roots)
+    }
+
+    fn overlay_trees(
+        &self,
+        project: &ProjectName,
+        roots: &[(String, Digest)],
+    ) -> Result<Overlay<Digest>, Arc<StoreError>> {
+        self.store.overlay_trees(project, roots)
     }
 }
 

@@ -38,15 +38,18 @@ pub(crate) async fn record(
     if !view.state.nodes.get(&node).is_some_and(|node| node.uploading_kept.contains(&worker)) {
         return Ok(KeepFilesResponse {});
     }
+    let keeps_undeclared = kept_files::keeps_undeclared(&view.state, &worker);
     // Release the view first: I/O on the blob directory can block indefinitely.
     drop(view);
 
     let _guard = ctx.store.guard_against_collection();
     let checking_ctx = ctx.clone();
-    let commands = blocking(move || kept_files::record(&checking_ctx, node, worker, request))
-        .await
-        .map_err(grpc_status::task_failed("check the kept files"))?
-        .map_err(grpc_status::store_status)?;
+    let commands = blocking(move || {
+        kept_files::record(&checking_ctx, node, worker, request, keeps_undeclared)
+    })
+    .await
+    .map_err(grpc_status::task_failed("check the kept files"))?
+    .map_err(grpc_status::store_status)?;
     // A refusal means that the checkpoint or the files are recorded already, or no longer wanted.
     ctx.replicated.propose_all(commands).await.map_err(proposal_status)?;
     Ok(KeepFilesResponse {})

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use runyard_blobs::StoreError;
+use runyard_blobs::tree::Overlay;
 use runyard_types::{Digest, ProjectName};
 
 use crate::soft_state::LeaderSoftState;
@@ -27,4 +28,14 @@ pub trait LeaderContext {
         project: &ProjectName,
         roots: &[Digest],
     ) -> Result<Digest, Arc<StoreError>>;
+
+    /// Merges and stores named trees, of which the earliest wins each path.
+    ///
+    /// # Errors
+    /// Fails if the store is unavailable.
+    fn overlay_trees(
+        &self,
+        project: &ProjectName,
+        roots: &[(String, Digest)],
+    ) -> Result<Overlay<Digest>, Arc<StoreError>>;
 }

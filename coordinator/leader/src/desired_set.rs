@@ -9,8 +9,8 @@ use runyard_pipeline::{Checkpoint, Collect, ReferenceSlot, Stage, StageKind, Sta
 use runyard_proto::agent as wire;
 use runyard_state::State;
 use runyard_state::entity::{
-    Attempt, HubSnapshot, PythonEnvironment, ResolvedSource, ResumePoint, RevisionSpec, Run, Task,
-    Worker, WorkerInput, WorkerPhase,
+    Attempt, HubSnapshot, PythonEnvironment, ReleaseVersion, ResolvedSource, ResumePoint,
+    RevisionSpec, Run, Task, Worker, WorkerInput, WorkerPhase,
 };
 use runyard_support::truncate_with_ellipsis;
 use runyard_types::{Cause, DurationMs, NodeName, Parent, STAGE_GRACE, WorkerKey};
@@ -19,6 +19,7 @@ use crate::private_server::client_task;
 use crate::reports::convert;
 use crate::{forks, launcher, model_places, routes, shell, stage_spec, stored_pipelines};
 
+const FIRST_WITH_OPTIONAL_OUTPUTS: ReleaseVersion = ReleaseVersion(0, 7, 0);
 /// Maximum length of the stop reason sent to an agent.
 const REASON_BYTES_MAX: usize = 512;
 /// Grace period for the rest of a gang after one worker fails. Their remaining work is useless, and
@@ -156,7 +157,15 @@ fn desired_worker(
             let stage = run.definition_of(task)?;
             let mut spec = stage_spec(run, &client_task(stage, task), attempt, key)?;
             stage_spec::set_metric_sources(run, stage, task, &mut spec);
-            spec.keeps_undeclared_files = stage_spec::keeps_undeclared_files(stage);
+            spec.keeps_undeclared_files = true;
+            // An older agent would fail for a missing output.
+            if state
+                .nodes
+                .get(&worker.node)
+                .is_some_and(|it| it.has_agent_before(FIRST_WITH_OPTIONAL_OUTPUTS))
+            {
+                spec.outputs.retain(|output| !spec.optional_outputs.contains(&output.name));
+            }
             spec.started_by =
                 crate::run_starter::started_by(state, run, Some(task)).unwrap_or_default().into();
             spec.objective_rule = crate::metric_summary::objective_rule(state, task, attempt);
@@ -285,7 +294,7 @@ fn stage_spec(
         .iter()
         // The leader adds these outputs itself.
         .filter(|(_, output)| output.logged_model.is_none())
-        .filter(|(_, output)| is_rank_zero || output.from == Collect::All)
+        .filter(|(_, output)| is_rank_zero || output.from != Collect::First)
         .map(|(name, output)| wire::OutputSpec {
             name: name.to_string(),
             path: output.path.clone(),
@@ -293,6 +302,10 @@ fn stage_spec(
             exclude: output.exclude.clone(),
         })
         .collect();
+    if !is_rank_zero {
+        let merged = stage.outputs.iter().filter(|(_, output)| output.from == Collect::Merged);
+        spec.optional_outputs = merged.map(|(name, _)| name.to_string()).collect();
+    }
     spec.predictions.extend(run.prediction_outputs(task));
     if let Some(results) = &stage.results {
         spec.results.clone_from(&results.files);
@@ -478,7 +491,7 @@ mod tests {
 
     use super::*;
 
-    const GANG: &str = "version: 3\nname: g\nstages:\n  a:\n    run: x\n    nodes: 2\n    network: ib0\n    outputs: { model: out, shards: { path: shards, from: all } }\n";
+    const GANG: &str = "version: 3\nname: g\nstages:\n  a:\n    run: x\n    nodes: 2\n    network: ib0\n    outputs: { model: { path: out, from: first }, shards: { path: shards, from: all } }\n";
 
     #[test]
     fn gang_workers_receive_outputs_to_publish_and_addresses_in_gang_network() {

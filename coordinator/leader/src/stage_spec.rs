@@ -106,12 +106,6 @@ pub(crate) fn rung_rule(stage: &Stage, task: &Task, attempt: &Attempt) -> Option
     Some(RungRule { metric: tune.metric.name.clone(), steps, is_resumed })
 }
 
-/// Returns whether a stage that lacks an output keeps the other files that it wrote. A stage of a
-/// pipeline file that declares no output, such as a test, lacks none.
-pub(crate) fn keeps_undeclared_files(stage: &Stage) -> bool {
-    stage.role() == StageRole::AdHoc || !stage.outputs.is_empty()
-}
-
 /// Selects where a stage's worker gets metrics from, in addition to `$RUNYARD_METRICS`.
 pub(crate) fn set_metric_sources(run: &Run, stage: &Stage, task: &Task, spec: &mut WorkerSpec) {
     const URI: &str = "MLFLOW_TRACKING_URI";

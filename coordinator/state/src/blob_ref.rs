@@ -84,6 +84,9 @@ impl fmt::Display for BlobRef<'_> {
             BlobPart::Kept { kind: KeptKind::Tensorboard, attempt, rank, .. } => {
                 write!(f, "TensorBoard files of {owner}.{attempt}:{rank}")
             }
+            BlobPart::Kept { kind: KeptKind::Undeclared, attempt, rank, .. } => {
+                write!(f, "undeclared files of {owner}.{attempt}:{rank}")
+            }
             BlobPart::Log { attempt, rank } => write!(f, "log of {owner}.{attempt}:{rank}"),
             BlobPart::Metrics { attempt, rank } => write!(f, "metrics of {owner}.{attempt}:{rank}"),
         }

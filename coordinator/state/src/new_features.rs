@@ -139,6 +139,10 @@ pub(crate) fn v9_feature(pipeline: &Pipeline) -> Option<&'static str> {
     if pipeline.stages.iter().flat_map(|it| it.outputs.values()).any(|it| it.takes_folder) {
         return Some("`with-folder`");
     }
+    let mut outputs = pipeline.definitions().flat_map(|it| it.outputs.values());
+    if outputs.any(|it| it.from == runyard_pipeline_model::Collect::Merged) {
+        return Some("a gang's output without `from`");
+    }
     if pipeline.stages.iter().any(|it| it.needs_single_run) {
         return Some("a sweep without `metric.runs`");
     }

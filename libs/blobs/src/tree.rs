@@ -26,7 +26,7 @@ pub use completeness::is_tree_complete;
 pub(crate) use content::{ContentBuilder, REF_BYTES, decode_chunk_list, decode_refs, encode_refs};
 pub use content::{ContentRef, LIST_ENTRIES_MAX};
 pub use link::TreeLink;
-pub use merge::merge;
+pub use merge::{CountedTree, Overlay, merge, overlay};
 pub use name::{NameError, RelPath, check_name};
 pub use node::{DirEntry, DirEntryKind, decode_dir, encode_dir};
 pub(crate) use node::{TreeNode, decode_large_dir, decode_node};

@@ -81,7 +81,9 @@ fn keep_files(state: &State, random: &mut SimRng) -> Option<Command> {
     {
         let root = Digest::of(worker.to_string().as_bytes());
         let tree = Some(OutputRoot { root, kind: String::new(), bytes: 1, files: 1 });
-        let (kind, name, note) = (KeptKind::Partial, "model".to_owned(), String::new());
+        let is_undeclared = state.version_keeps_all_writes() && root.as_bytes()[0] < 128;
+        let kind = if is_undeclared { KeptKind::Undeclared } else { KeptKind::Partial };
+        let (name, note) = ("model".to_owned(), String::new());
         let step = KeepStep::Stored(vec![KeptFiles { kind, name, tree, is_directory: true, note }]);
         return Some(Command::KeepFiles(KeepFiles {
             node: node.clone(),

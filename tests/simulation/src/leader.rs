@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use runyard_blobs::StoreError;
+use runyard_blobs::tree::{CountedTree, Overlay};
 use runyard_consensus::FatalError;
 use runyard_leader as leader;
 use runyard_leader::{IngestedReports, LeaderSoftState, PushState};
@@ -103,6 +104,17 @@ impl leader::LeaderContext for SimLeader {
     fn merge_trees(&self, _: &ProjectName, roots: &[Digest]) -> Result<Digest, Arc<StoreError>> {
         let all: Vec<u8> = roots.iter().flat_map(|root| *root.as_bytes()).collect();
         Ok(Digest::of(&all))
+    }
+
+    fn overlay_trees(
+        &self,
+        project: &ProjectName,
+        roots: &[(String, Digest)],
+    ) -> Result<Overlay<Digest>, Arc<StoreError>> {
+        let tree =
+            self.merge_trees(project, &Vec::from_iter(roots.iter().map(|(_, root)| *root)))?;
+        let counted = |files| CountedTree { tree, bytes: files, files };
+        Ok(Overlay { union: counted(1), hidden: counted(0), hidden_paths: Vec::new() })
     }
 }
 

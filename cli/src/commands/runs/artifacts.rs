@@ -19,6 +19,7 @@ use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, ExitOutcome, Res
 use runyard_output::{
     Cell, Column, Printable, Progress, RenderOptions, Table, bytes, count, escape_controls, json_of,
 };
+use runyard_proto::unkept_notice::UNDECLARED_FILES;
 use runyard_proto::v1;
 use runyard_types::states::TaskStatus;
 use serde_json::{Value, json};
@@ -46,7 +47,8 @@ enum ArtifactsCommand {
         #[arg(value_name = "NAME")]
         target: String,
     },
-    /// Download and verify outputs, or a shell's changed files; flags select other files instead
+    /// Download and verify outputs and undeclared files, or a shell's changed files; flags select other
+    /// files instead
     Get {
         /// Run, stage or task; STAGE:OUTPUT selects a single output
         #[arg(value_name = "NAME")]
@@ -54,8 +56,8 @@ enum ArtifactsCommand {
         /// Download only the outputs, checkpoints or models with these names
         #[arg(value_name = "OUTPUT")]
         outputs: Vec<String>,
-        /// Destination directory; each output goes to STAGE/OUTPUT inside it [default:
-        /// artifacts/RUN]
+        /// Destination directory; each output goes to STAGE/OUTPUT inside it, and the other files that a
+        /// stage wrote to STAGE/_undeclared [default: artifacts/RUN]
         #[arg(long, value_name = "DIR")]
         into: Option<PathBuf>,
         /// Overwrite existing files
@@ -106,7 +108,11 @@ async fn list(client: &Client, env: &CommandContext, target: &str) -> Result<()>
     let (mut items, mut kept) = (list_outputs(&run, &target), kept::list(&run, &target));
     if let Some(output) = output {
         let names = [output.to_owned()];
-        items = select_outputs(items, &run, &target, &names, kept::hint(&kept, &target, &names))?;
+        let hint = kept::hint(&kept, &target, &names);
+        items = match output {
+            UNDECLARED_FILES => Vec::new(),
+            _ => select_outputs(items, &run, &target, &names, hint)?,
+        };
         kept.retain(|entry| entry.files.name == output);
     }
 
@@ -124,7 +130,8 @@ async fn list(client: &Client, env: &CommandContext, target: &str) -> Result<()>
     Ok(())
 }
 
-/// Returns what `get` downloads: the kept files of `kind`, or else the outputs or a shell's changes.
+/// Returns what `get` downloads: the kept files of `kind`, or else a shell's changes, or else the outputs
+/// and the undeclared files.
 async fn choose(
     client: &Client,
     env: &CommandContext,
@@ -133,22 +140,43 @@ async fn choose(
     kind: Option<KeptKind>,
 ) -> Result<Vec<ArtifactEntry>> {
     let mut run = client.get_run(&target.run).await?;
-    if kind.is_some() || list_outputs(&run, target).is_empty() {
+    let wants_undeclared = names.is_empty() || names.iter().any(|name| name == UNDECLARED_FILES);
+    if kind.is_some() || wants_undeclared || list_outputs(&run, target).is_empty() {
         run = wait::for_kept_files(client, env, run, target, None).await?;
     }
 
-    let (outputs, kept) = (list_outputs(&run, target), kept::list(&run, target));
+    let (mut items, mut kept) = (list_outputs(&run, target), kept::list(&run, target));
     // A shell's run may also have the outputs of the stages that it needs.
     let has_changes = kept.iter().any(|entry| entry.is(KeptKind::Changes));
-    let Some(kind) = kind.or((has_changes && names.is_empty()).then_some(KeptKind::Changes)) else {
-        let hint = kept::hint(&kept, target, names);
-        let selected = select_outputs(outputs, &run, target, names, hint)?;
-        if let Some(hint) = kept::unsuccessful_hint(&run, target).filter(|_| names.is_empty()) {
-            env.printer.note(&escape_controls(&hint));
-        }
-        return Ok(selected);
-    };
+    if let Some(kind) = kind.or((has_changes && names.is_empty()).then_some(KeptKind::Changes)) {
+        return choose_kept(env, kept, kind, target, names);
+    }
 
+    let hint = kept::hint(&kept, target, names);
+    kept.retain(|entry| wants_undeclared && entry.is(KeptKind::Undeclared));
+    // A version keeps its outputs beyond the other files.
+    let is_stored = |it: &KeptEntry| !it.files.root.is_empty() && it.files.expired.is_none();
+    if !items.is_empty() {
+        kept.retain(is_stored);
+    }
+    if !kept.is_empty() {
+        items.extend(choose_kept(env, kept, KeptKind::Undeclared, target, &[])?);
+    }
+
+    let selected = select_outputs(items, &run, target, names, hint)?;
+    if let Some(hint) = kept::unsuccessful_hint(&run, target).filter(|_| names.is_empty()) {
+        env.printer.note(&escape_controls(&hint));
+    }
+    Ok(selected)
+}
+
+fn choose_kept(
+    env: &CommandContext,
+    kept: Vec<KeptEntry>,
+    kind: KeptKind,
+    target: &RunTarget,
+    names: &[String],
+) -> Result<Vec<ArtifactEntry>> {
     let selected = kept::select(kept, kind, target, names)?;
     for (entry, _) in selected.iter().filter(|(entry, _)| !entry.files.note.is_empty()) {
         env.printer.warn(&escape_controls(&format!("warning: {}", entry.describe_note())));
@@ -183,7 +211,7 @@ async fn download(
 
         let mut value = json!({
             "task": item.task,
-            "name": item.kept.as_ref().map_or(&item.output.name, |files| &files.name),
+            "name": item.name(),
             "root": root,
             "path": destination.display().to_string(),
         });
@@ -253,6 +281,10 @@ impl ArtifactEntry {
         let output = v1::Output { name: directory, root, expired, ..v1::Output::default() };
         Self { task, label, output, kept: Some(files) }
     }
+
+    fn name(&self) -> &String {
+        self.kept.as_ref().map_or(&self.output.name, |files| &files.name)
+    }
 }
 
 fn list_outputs(run: &v1::Run, target: &RunTarget) -> Vec<ArtifactEntry> {
@@ -283,7 +315,7 @@ fn explain_lack_of_outputs(
     let (message, help) = if !has_ended {
         ("has no outputs yet", format!("`runyard describe {}` shows its progress", target.run))
     } else if states.iter().all(|state| *state == Some(TaskStatus::Succeeded)) {
-        ("has no outputs", "a stage keeps only the files that its `outputs` name".to_owned())
+        ("has no outputs", "it left no files in its working directory".to_owned())
     } else {
         ("has no outputs, because it did not succeed", format!("`runyard why {name}` says why"))
     };
@@ -304,9 +336,8 @@ fn select_outputs(
     }
 
     for name in names {
-        if !items.iter().any(|item| item.output.name == *name) {
-            let mut available: Vec<&str> =
-                items.iter().map(|item| item.output.name.as_str()).collect();
+        if !items.iter().any(|item| item.name() == name) {
+            let mut available: Vec<&str> = items.iter().map(|item| item.name().as_str()).collect();
             available.sort_unstable();
             available.dedup();
             let help =
@@ -316,10 +347,7 @@ fn select_outputs(
         }
     }
 
-    Ok(items
-        .into_iter()
-        .filter(|item| names.is_empty() || names.contains(&item.output.name))
-        .collect())
+    Ok(items.into_iter().filter(|item| names.is_empty() || names.contains(item.name())).collect())
 }
 
 /// Describes the outputs among `items` that are no longer kept, if there are any.

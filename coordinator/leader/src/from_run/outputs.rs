@@ -42,7 +42,7 @@ impl<'a> AdhocTask<'a> {
                 _ => Err(missing()),
             };
         }
-        if !self.stage.outputs.is_empty() || output.from != Collect::default() {
+        if !self.stage.outputs.is_empty() || output.from == Collect::All {
             let is_same = |own: &Output| {
                 (&own.path, &own.exclude, own.from) == (&output.path, &output.exclude, output.from)
             };
@@ -51,9 +51,13 @@ impl<'a> AdhocTask<'a> {
             return tree.map(OutputSource::Tree).ok_or_else(missing);
         }
 
-        check_retained(RetainedData::Partial)?;
-        let mut kept = self.attempt.workers.iter().take(1).flat_map(|worker| &worker.kept);
-        let written = kept.find(|it| it.name == UNDECLARED_FILES).ok_or_else(missing)?;
+        let mut by_worker = (self.attempt.workers.iter())
+            .map(|worker| worker.kept.iter().find(|it| it.name == UNDECLARED_FILES));
+        let written = by_worker.next().flatten().ok_or_else(missing)?;
+        check_retained(written.kind.retained_as())?;
+        if output.from == Collect::Merged && by_worker.any(|written| written.is_some()) {
+            return Err("several of its nodes wrote files".to_owned());
+        }
         match &written.tree {
             Some(tree) if written.note.is_empty() => Ok(OutputSource::WrittenFiles(tree.root)),
             _ => Err(format!("it did not keep all of its files ({})", written.note)),

@@ -359,7 +359,7 @@ mod tests {
     use std::sync::Arc;
 
     use runyard_blobs::StoreError;
-    use runyard_blobs::tree::TreeError;
+    use runyard_blobs::tree::{Overlay, TreeError};
     use runyard_proto::agent::{Exit, Result as Ended};
     use runyard_proto::v1::Output;
     use runyard_state::FinishAttempt;
@@ -384,6 +384,14 @@ mod tests {
             let clash = TreeError::Clash { path: "rows".into(), first: 0, second: 1 };
             Err(Arc::new(clash.into()))
         }
+
+        fn overlay_trees(
+            &self,
+            _: &ProjectName,
+            _: &[(String, Digest)],
+        ) -> Result<Overlay<Digest>, Arc<StoreError>> {
+            Err(Arc::new(StoreError::Pending))
+        }
     }
 
     /// Returns how a gang of two finishes after both workers are released with these reports.
@@ -392,7 +400,7 @@ mod tests {
         env.node("n1", &[]);
         env.node("n2", &[]);
         env.submit(
-            "version: 3\nname: g\nstages: { a: { run: x, nodes: 2, outputs: { model: out, rows: { path: rows, from: all } } } }\n",
+            "version: 3\nname: g\nstages: { a: { run: x, nodes: 2, outputs: { model: { path: out, from: first }, rows: { path: rows, from: all } } } }\n",
         );
         env.queue("g-1/a", Vec::new());
         let attempt = env.place("g-1/a", &["n1", "n2"]);

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use runyard_blobs::StoreError;
 use runyard_proto::agent::{KeepFilesRequest, KeepPlan, Phase, StoredFiles};
+use runyard_proto::unkept_notice::UNDECLARED_FILES;
 use runyard_state::entity::{Attempt, KeptFiles, KeptKind, Liveness, OutputRoot, WorkerPhase};
 use runyard_state::{Command, KeepFiles, KeepStep, SaveCheckpoint, State};
 use runyard_support::truncate_with_ellipsis;
@@ -59,9 +60,15 @@ pub fn plan(state: &State, node: &NodeName, key: &WorkerKey, stored_bytes: u64) 
     // Another attempt continues the work of a requeued one, and a stopped trial is not wanted.
     let is_requeued = attempt.stop.as_ref().is_some_and(|stop| stop.is_requeued);
     let was_stopped_early = task.trial().is_some_and(|trial| trial.stopped_at.is_some());
-    let (bytes_max, limit_name) = byte_limit(state, key, stored_bytes);
+    let outputs = &task.result.outputs;
+    let (bytes_max, limit_name) =
+        byte_limit(state, key, stored_bytes, has_succeeded && !outputs.is_empty());
+    let is_model = |(name, it): (&String, &OutputRoot)| {
+        it.bytes > 0 && (it.kind == "model" || name == "model")
+    };
     KeepPlan {
         has_succeeded,
+        has_model: has_succeeded && outputs.iter().any(is_model),
         keeps_partial: !(has_succeeded || is_requeued || was_stopped_early),
         keeps_checkpoint: state.accepts_late_checkpoint(key) && bytes_max > 0,
         bytes_max,
@@ -71,12 +78,19 @@ pub fn plan(state: &State, node: &NodeName, key: &WorkerKey, stored_bytes: u64) 
     }
 }
 
-/// Returns the most that a worker may keep, and the name of that limit.
-fn byte_limit(state: &State, key: &WorkerKey, stored_bytes: u64) -> (u64, String) {
+/// Returns the most that a worker may keep, and the name of that limit. If it `has_outputs`, its other
+/// files leave half of the remaining quota to the outputs of later stages.
+fn byte_limit(
+    state: &State,
+    key: &WorkerKey,
+    stored_bytes: u64,
+    has_outputs: bool,
+) -> (u64, String) {
     let task = &key.attempt.task;
     let quota = state.quotas.get(&task.project).and_then(|quota| quota.stored).map(|limit| {
-        let name = format!("the storage quota of project {} ({limit})", task.project);
-        let bytes_left = limit.0.saturating_sub(stored_bytes);
+        let (share, divisor) = if has_outputs { ("half of the rest of ", 2) } else { ("", 1) };
+        let name = format!("{share}the storage quota of project {} ({limit})", task.project);
+        let bytes_left = limit.0.saturating_sub(stored_bytes) / divisor;
         match quota_sharers(state, key) {
             0 | 1 => (bytes_left, name),
             sharers => (bytes_left / sharers, format!("{name}, shared by {sharers} workers,")),
@@ -106,6 +120,12 @@ fn quota_sharers(state: &State, key: &WorkerKey) -> u64 {
     sharers.len() as u64
 }
 
+/// Returns whether a worker's undeclared files are a result, and not a partial output.
+pub fn keeps_undeclared(state: &State, key: &WorkerKey) -> bool {
+    let outcome = state.attempt(&key.attempt).and_then(|(_, attempt)| attempt.outcome.as_ref());
+    outcome == Some(&Outcome::Succeeded) && state.version_keeps_all_writes()
+}
+
 /// Returns the commands that record what `node` has stored. A tree that is not complete in the store
 /// is replaced by a note. The caller guards against collection until they are committed.
 ///
@@ -116,6 +136,7 @@ pub fn record(
     node: NodeName,
     worker: WorkerKey,
     request: KeepFilesRequest,
+    keeps_undeclared: bool,
 ) -> Result<Vec<Command>, StoreError> {
     let complete_root = |root: &str| {
         let Ok(root) = Digest::parse(root) else { return Ok(None) };
@@ -145,6 +166,10 @@ pub fn record(
     for stored in request.files.into_iter().take(KeptFiles::PER_WORKER_MAX) {
         let root = complete_root(&stored.root)?;
         files.extend(kept_files(stored, root));
+    }
+    if keeps_undeclared {
+        let undeclared = files.iter_mut().filter(|kept| kept.name == UNDECLARED_FILES);
+        undeclared.for_each(|kept| kept.kind = KeptKind::Undeclared);
     }
     commands.push(Command::KeepFiles(KeepFiles { node, worker, step: KeepStep::Stored(files) }));
     Ok(commands)
@@ -214,6 +239,23 @@ mod tests {
         end(&mut env, &worker, Cause::Error);
         let evicted = plan(&env.state, &n1(), &worker, 0);
         assert!(evicted.is_expected && !evicted.keeps_partial, "{evicted:?}");
+    }
+
+    #[test]
+    fn files_beside_a_model_get_half_of_the_remaining_quota() {
+        let (mut env, worker) = announced();
+        let quota =
+            runyard_state::entity::Quota { stored: Some(ByteSize(1_000)), ..Default::default() };
+        let project = ProjectName::default_project();
+        env.ok(Command::SetQuota(SetQuota { project, quota, principal: "ada".into() }));
+        let model = OutputRoot { root: Digest::of(b"m"), kind: "files".into(), bytes: 1, files: 1 };
+        let outputs = [("model".to_owned(), model)].into();
+        let result = runyard_state::entity::TaskResult { outputs, ..Default::default() };
+        env.finish(worker.attempt.clone(), Outcome::Succeeded, 0, result);
+
+        let planned = plan(&env.state, &n1(), &worker, 200);
+        assert!(planned.has_model && planned.bytes_max == 400, "{planned:?}");
+        assert!(keeps_undeclared(&env.state, &worker));
     }
 
     #[test]

@@ -3,14 +3,18 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use runyard_blobs::StoreError;
-use runyard_blobs::tree::TreeError;
+use runyard_blobs::tree::{CountedTree, TreeError};
+use runyard_blobs::{RelPath, StoreError};
 use runyard_pipeline::{Collect, StageKind};
 use runyard_state::State;
-use runyard_state::entity::OutputRoot;
+use runyard_state::entity::{OutputRoot, TaskResult};
+use runyard_text::escape_invisible;
 use runyard_types::{Cause, Digest, Outcome, ProjectName, TaskKey};
 
 use crate::context::LeaderContext;
+
+/// The most paths that the warning about differing copies names.
+const NAMED_MAX: usize = 5;
 
 /// The parts that workers published, with their ranks, by output name.
 pub(super) type WorkerOutputs = BTreeMap<String, Vec<(usize, OutputRoot)>>;
@@ -23,17 +27,19 @@ pub(super) enum CollectOutputsError {
     Transient(Arc<StoreError>),
 }
 
-/// Merges the workers' parts into one tree per output.
+/// Merges the workers' parts into one tree per output, and sets them in `result`.
 pub(super) fn collect_outputs(
     ctx: &impl LeaderContext,
     state: &State,
     task: &TaskKey,
     outputs_by_rank: WorkerOutputs,
-) -> Result<BTreeMap<String, OutputRoot>, CollectOutputsError> {
+    result: &mut TaskResult,
+) -> Result<(), CollectOutputsError> {
     let project = &task.project;
     let mut outputs = BTreeMap::new();
     for (name, mut parts) in outputs_by_rank {
-        parts.retain(|(rank, _)| *rank == 0 || is_collected_from_all_workers(state, task, &name));
+        let from = collected_from(state, task, &name);
+        parts.retain(|(rank, _)| *rank == 0 || from != Collect::First);
         for (_, part) in &parts {
             check_uploaded(ctx, project, &name, part.root)?;
         }
@@ -44,6 +50,18 @@ pub(super) fn collect_outputs(
         let output = match parts.as_slice() {
             [] => continue,
             [(_, only_part)] => only_part.clone(),
+            [(_, first), ..] if from == Collect::Merged => {
+                let roots = parts.iter().map(|(rank, part)| (format!("rank-{rank}"), part.root));
+                let merged = (ctx.overlay_trees(project, &Vec::from_iter(roots)))
+                    .map_err(|error| store_failure(&name, "merged from all workers", error))?;
+                if !merged.hidden_paths.is_empty() {
+                    // No declared output can have this name.
+                    let copies = format!("_{name}.copies");
+                    warn_of_copies(result, &name, &copies, &merged.hidden_paths);
+                    outputs.insert(copies, output_root(&merged.hidden, "files"));
+                }
+                output_root(&merged.union, &first.kind)
+            }
             [(_, first), ..] => OutputRoot {
                 root: merge_parts(ctx, project, &name, &parts)?,
                 kind: first.kind.clone(),
@@ -53,22 +71,38 @@ pub(super) fn collect_outputs(
         };
         outputs.insert(name, output);
     }
-    Ok(outputs)
+    result.outputs = outputs;
+    Ok(())
 }
 
-/// Returns whether an output is collected from all workers.
+fn output_root(tree: &CountedTree<Digest>, kind: &str) -> OutputRoot {
+    OutputRoot { root: tree.tree, kind: kind.to_owned(), bytes: tree.bytes, files: tree.files }
+}
+
+fn warn_of_copies(result: &mut TaskResult, output: &str, copies: &str, paths: &[RelPath]) {
+    let named = paths.iter().take(NAMED_MAX).map(|path| escape_invisible(path.as_str(), 100));
+    let separator = if result.warning.is_empty() { "" } else { "; " };
+    result.warning += &format!(
+        "{separator}the workers wrote different copies of `{}`{}: output {output} has the first \
+         worker's, and {copies} the others",
+        Vec::from_iter(named).join("`, `"),
+        if paths.len() > NAMED_MAX { " and more" } else { "" },
+    );
+}
+
+/// Returns the workers whose parts of an output count.
 ///
-/// Otherwise only the first worker's part counts, although others may have published one too: by
-/// writing to `$RUNYARD_RESULTS` in a stage that is not an evaluation, or because an older
-/// coordinator asked them to.
-fn is_collected_from_all_workers(state: &State, task: &TaskKey, output: &str) -> bool {
+/// Others may have published one too: by writing to `$RUNYARD_RESULTS` in a stage that is not an
+/// evaluation, or because an older coordinator asked them to.
+fn collected_from(state: &State, task: &TaskKey, output: &str) -> Collect {
     let stage = || {
         let run = state.run(&task.project, task.run()?)?;
         run.definition_of(state.tasks.get(task)?)
     };
-    stage().is_some_and(|stage| match stage.outputs.get(output) {
-        Some(declared) => declared.from == Collect::All,
-        None => stage.kind == StageKind::Evaluation,
+    stage().map_or(Collect::First, |stage| match stage.outputs.get(output) {
+        Some(declared) => declared.from,
+        None if stage.kind == StageKind::Evaluation => Collect::All,
+        None => Collect::First,
     })
 }
 

@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 use runyard_blobs::StoreError;
+use runyard_blobs::tree::Overlay;
 use runyard_types::{Digest, ProjectName};
 
 use crate::context::LeaderContext;
@@ -43,6 +44,14 @@ impl<C: LeaderContext> LeaderContext for PendingReads<'_, C> {
     ) -> Result<Digest, Arc<StoreError>> {
         self.ctx.merge_trees(project, roots)
     }
+
+    fn overlay_trees(
+        &self,
+        project: &ProjectName,
+        roots: &[(String, Digest)],
+    ) -> Result<Overlay<Digest>, Arc<StoreError>> {
+        self.ctx.overlay_trees(project, roots)
+    }
 }
 
 #[cfg(test)]
@@ -68,6 +77,14 @@ mod tests {
         }
 
         fn merge_trees(&self, _: &ProjectName, _: &[Digest]) -> Result<Digest, Arc<StoreError>> {
+            Err(Arc::new(StoreError::Pending))
+        }
+
+        fn overlay_trees(
+            &self,
+            _: &ProjectName,
+            _: &[(String, Digest)],
+        ) -> Result<Overlay<Digest>, Arc<StoreError>> {
             Err(Arc::new(StoreError::Pending))
         }
     }

@@ -235,7 +235,7 @@ impl State {
 fn part_count(config: &pipeline::Checkpoint, ranks: usize) -> usize {
     match config.from {
         Collect::First => 1,
-        Collect::All => ranks,
+        Collect::All | Collect::Merged => ranks,
     }
 }
 

@@ -41,6 +41,8 @@ pub enum KeptKind {
     Wandb,
     /// TensorBoard's event files that hold images or audio.
     Tensorboard,
+    /// What a successful attempt wrote outside its outputs.
+    Undeclared,
 }
 
 impl KeptKind {
@@ -51,6 +53,7 @@ impl KeptKind {
             Self::Changes => "changes",
             Self::Wandb => "wandb",
             Self::Tensorboard => "tensorboard",
+            Self::Undeclared => "undeclared",
         }
     }
 
@@ -58,7 +61,9 @@ impl KeptKind {
     pub fn retained_as(self) -> RetainedData {
         match self {
             Self::Partial => RetainedData::Partial,
-            Self::Changes | Self::Wandb | Self::Tensorboard => RetainedData::Outputs,
+            Self::Changes | Self::Wandb | Self::Tensorboard | Self::Undeclared => {
+                RetainedData::Outputs
+            }
         }
     }
 }

@@ -14,7 +14,8 @@ use super::large_trees::SMALL_TREE_CHUNKS_MAX;
 use super::prefetch::BackgroundJob;
 use super::{BlobStore, StoreError};
 use crate::tree::{
-    BuiltTree, ChunkSource, Tree, TreeLimits, TreeListing, is_tree_complete, merge, read_listing,
+    BuiltTree, ChunkSource, CountedTree, Overlay, Tree, TreeBuilder, TreeLimits, TreeListing,
+    is_tree_complete, merge, overlay, read_listing,
 };
 
 /// A `ChunkSource` that reads from one project of a store.
@@ -239,6 +240,26 @@ impl BlobStore {
         trees: &[TreeListing],
     ) -> Result<Digest, Arc<StoreError>> {
         self.put_built_tree(project, merge(trees).map_err(StoreError::from)?)
+    }
+
+    /// Stores the [`overlay`] of named trees.
+    pub fn overlay_trees(
+        &self,
+        project: &ProjectName,
+        roots: &[(String, Digest)],
+    ) -> Result<Overlay<Digest>, Arc<StoreError>> {
+        self.check_caught_up()?;
+        let trees: Result<Vec<_>, StoreError> = roots
+            .iter()
+            .map(|(name, root)| Ok((name.clone(), self.listing(project, *root)?)))
+            .collect();
+        let Overlay { union, hidden, hidden_paths } = overlay(&trees?).map_err(StoreError::from)?;
+
+        let store = |CountedTree { tree, bytes, files }: CountedTree<TreeBuilder>| {
+            let tree = self.put_built_tree(project, tree.finish().map_err(StoreError::from)?)?;
+            Ok::<_, Arc<StoreError>>(CountedTree { tree, bytes, files })
+        };
+        Ok(Overlay { union: store(union)?, hidden: store(hidden)?, hidden_paths })
     }
 
     /// Stores the nodes of a tree whose files are stored, and returns its root.

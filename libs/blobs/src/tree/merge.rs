@@ -1,6 +1,8 @@
 //! Merges several trees into one.
 
-use super::{BuiltTree, RelPath, TreeBuilder, TreeError, TreeListing};
+use std::collections::HashMap;
+
+use super::{BuiltTree, ContentRef, FileEntry, RelPath, TreeBuilder, TreeError, TreeListing};
 
 /// Merges trees. Directories with the same path are combined, and so are identical links. Any other
 /// path must not exist in another tree.
@@ -36,6 +38,76 @@ pub fn merge(trees: &[TreeListing]) -> Result<BuiltTree, TreeError> {
         }
     }
     builder.finish()
+}
+
+/// A tree, or its root, with the size and number of its files.
+#[derive(Debug, Default)]
+pub struct CountedTree<T> {
+    pub tree: T,
+    pub bytes: u64,
+    pub files: u64,
+}
+
+/// The result of [`overlay`].
+#[derive(Debug, Default)]
+pub struct Overlay<T> {
+    /// The entry of the earliest tree at each path.
+    pub union: CountedTree<T>,
+    /// The files that the union hides behind something different, each below its tree's name.
+    pub hidden: CountedTree<T>,
+    /// The original paths of the hidden files, sorted and without repeats.
+    pub hidden_paths: Vec<RelPath>,
+}
+
+/// Merges named trees, of which the earliest wins each path.
+///
+/// # Errors
+/// Fails if the path of a hidden file becomes too long.
+pub fn overlay(trees: &[(String, TreeListing)]) -> Result<Overlay<TreeBuilder>, TreeError> {
+    let mut merged = Overlay::<TreeBuilder>::default();
+    // The content at each path, or `None` for a directory or a link.
+    let mut taken: HashMap<&str, Option<ContentRef>> = HashMap::new();
+    for (name, tree) in trees {
+        // Adding an entry fails, without effect, below an earlier tree's file or link.
+        let union = &mut merged.union;
+        for dir in &tree.dirs {
+            if union.tree.add_dir(dir).is_ok() {
+                taken.insert(dir.as_str(), None);
+            }
+        }
+        for link in &tree.links {
+            if !taken.contains_key(link.path.as_str())
+                && union.tree.add_link(&link.path, &link.target).is_ok()
+            {
+                taken.insert(link.path.as_str(), None);
+            }
+        }
+
+        for file in &tree.files {
+            let earlier = taken.get(file.path.as_str()).copied();
+            if earlier == Some(Some(file.chunks)) {
+                continue;
+            }
+            if earlier.is_none() && union.add(&file.path, file).is_ok() {
+                taken.insert(file.path.as_str(), Some(file.chunks));
+                continue;
+            }
+            merged.hidden.add(&RelPath::parse(&format!("{name}/{}", file.path))?, file)?;
+            merged.hidden_paths.push(file.path.clone());
+        }
+    }
+
+    merged.hidden_paths.sort();
+    merged.hidden_paths.dedup();
+    Ok(merged)
+}
+
+impl CountedTree<TreeBuilder> {
+    fn add(&mut self, path: &RelPath, file: &FileEntry) -> Result<(), TreeError> {
+        self.tree.add_content(path, file.executable, file.chunks)?;
+        (self.bytes, self.files) = (self.bytes.saturating_add(file.size), self.files + 1);
+        Ok(())
+    }
 }
 
 /// Returns whether `tree` has an entry at `path`, or a file or link at one of its ancestors.

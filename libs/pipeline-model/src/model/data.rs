@@ -225,6 +225,8 @@ pub enum Collect {
     First,
     /// All workers. Two files with the same name are an error.
     All,
+    /// All workers that have the output. Of two files with the same name, the earlier worker's counts.
+    Merged,
 }
 
 /// An output of a stage.

@@ -375,9 +375,10 @@ pub(crate) fn read_model_ref(
 
 /// Parses `outputs:`.
 pub(crate) fn read_outputs(cx: &mut ReadContext<'_>, node: &YamlNode, draft: &mut StageDraft) {
+    let default_from = if draft.stage.nodes > 1 { Collect::Merged } else { Collect::First };
     for (name, entry) in cx.named_entries(node, "`outputs`", Name::new) {
         draft.spans.insert(StagePart::Output(name.clone()), entry.key_span.clone());
-        if let Some(output) = read_output(cx, &name, &entry.node) {
+        if let Some(output) = read_output(cx, &name, &entry.node, default_from) {
             // A cached result may be that of a run which sent nothing, such as a pull request's.
             draft.stage.cache &= output.predictions.is_none();
             draft.stage.outputs.insert(name, output);
@@ -385,13 +386,18 @@ pub(crate) fn read_outputs(cx: &mut ReadContext<'_>, node: &YamlNode, draft: &mu
     }
 }
 
-fn read_output(cx: &mut ReadContext<'_>, name: &Name, node: &YamlNode) -> Option<Output> {
+fn read_output(
+    cx: &mut ReadContext<'_>,
+    name: &Name,
+    node: &YamlNode,
+    default_from: Collect,
+) -> Option<Output> {
     const COLLECT_CHOICES: &[(&str, Collect)] = &[("first", Collect::First), ("all", Collect::All)];
 
     let kind = "files".to_owned();
     if !matches!(node.value, YamlValue::Map(_)) {
         let path = cx.workspace_path(node, "an output's path")?;
-        return Some(Output { kind, ..Output::files(&path) });
+        return Some(Output { kind, from: default_from, ..Output::files(&path) });
     }
 
     let fields = cx.fields(node, &OUTPUT)?;
@@ -435,7 +441,7 @@ fn read_output(cx: &mut ReadContext<'_>, name: &Name, node: &YamlNode) -> Option
     }
     let takes_folder =
         fields.get("with-folder").and_then(|it| cx.boolean(it, "`with-folder`")) == Some(true);
-    let from = from.unwrap_or_default();
+    let from = if logged_model.is_some() { Collect::First } else { from.unwrap_or(default_from) };
     Some(Output {
         path,
         kind,

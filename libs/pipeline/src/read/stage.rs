@@ -457,6 +457,12 @@ fn read_task_settings(cx: &mut ReadContext<'_>, fields: MapFields<'_>, draft: &m
     if let Some(node) = fields.get("overlap") {
         draft.overlap = overlap::read_overlap(cx, node);
     }
+    // The outputs' default `from` depends on this.
+    if let Some(node) = fields.get("nodes") {
+        let stage = &mut draft.stage;
+        stage.nodes = cx.integer_between(node, "`nodes`", 1, NODES_MAX).unwrap_or(1);
+        super::gpu_share::reject_partial_gpu_in_gang(cx, node, stage.nodes, &stage.resources.gpu);
+    }
     if let Some(node) = fields.get("outputs") {
         data::read_outputs(cx, node, draft);
     }
@@ -467,10 +473,6 @@ fn read_task_settings(cx: &mut ReadContext<'_>, fields: MapFields<'_>, draft: &m
     }
 
     let stage = &mut draft.stage;
-    if let Some(node) = fields.get("nodes") {
-        stage.nodes = cx.integer_between(node, "`nodes`", 1, NODES_MAX).unwrap_or(1);
-        super::gpu_share::reject_partial_gpu_in_gang(cx, node, stage.nodes, &stage.resources.gpu);
-    }
     if let Some(node) = fields.get("launch") {
         draft.spans.insert(StagePart::Launch, node.span.clone());
         stage.launch = read_launch(cx, node);

@@ -187,8 +187,8 @@ schema_maps! {
         prune: Option<bool>,
         /// The output's type, such as `model` or `dataset`. Default: `files`.
         r#type: Option<String>,
-        /// Whether a gang's output is collected from the `first` worker or from `all` workers.
-        /// Default: `first`.
+        /// Whether a gang's output is only the `first` worker's, or needs a part with distinct file names
+        /// from `all` workers. Default: every worker's files, and the first worker's for equal paths.
         from: Option<From>,
         /// Up to 100 patterns for files that are not stored, written as in `.gitignore` and
         /// relative to `path`, such as `checkpoint-*/`. Default: none.

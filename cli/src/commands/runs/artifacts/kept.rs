@@ -1,4 +1,4 @@
-//! Selects among a run's kept files: those that can be downloaded, but are not outputs. Each kind is
+//! Selects among a run's kept files: those that can be downloaded, but are not outputs. Most kinds are
 //! behind a flag, so that no script takes a partial model for a whole one.
 
 use std::collections::BTreeMap;
@@ -14,7 +14,7 @@ use runyard_types::states::TaskStatus;
 #[group(multiple = false)]
 pub(super) struct KeptFlags {
     /// Download what an unsuccessful attempt wrote at its output paths, to STAGE/OUTPUT.partial, and
-    /// the other files of a stage that lacks an output, to STAGE/_undeclared.partial
+    /// the other files that it kept, to STAGE/_undeclared.partial
     #[arg(long, visible_alias = "failed")]
     partial: bool,
     /// Download the newest checkpoint, to STAGE/NAME.checkpoint
@@ -52,16 +52,18 @@ pub(super) enum KeptKind {
     Wandb,
     Tensorboard,
     LoggedModel,
+    Undeclared,
 }
 
 impl KeptKind {
-    pub(super) const ALL: [Self; 6] = [
+    pub(super) const ALL: [Self; 7] = [
         Self::Partial,
         Self::Checkpoint,
         Self::Changes,
         Self::Wandb,
         Self::Tensorboard,
         Self::LoggedModel,
+        Self::Undeclared,
     ];
 
     /// Returns the name in the protocol, the name for users, and the flag that selects the kind.
@@ -73,6 +75,7 @@ impl KeptKind {
             Self::Wandb => ("wandb", "W&B runs", "--wandb"),
             Self::Tensorboard => ("tensorboard", "TensorBoard files", "--tensorboard"),
             Self::LoggedModel => ("logged_model", "logged models", "--logged-models"),
+            Self::Undeclared => ("undeclared", "undeclared files", ""),
         }
     }
 
@@ -84,7 +87,7 @@ impl KeptKind {
         self.words().1
     }
 
-    /// Returns the flag of `artifacts get`, which is empty for a shell's changes.
+    /// Returns the flag of `artifacts get`, which is empty if the kind needs none.
     pub(super) fn flag(self) -> &'static str {
         self.words().2
     }
@@ -121,7 +124,7 @@ pub(super) fn tasks<'a>(
 /// Returns the kept files of the tasks, or of the attempt, that `target` selects.
 pub(super) fn list(run: &v1::Run, target: &RunTarget) -> Vec<KeptEntry> {
     let entries = tasks(run, target).flat_map(|task| {
-        // A cached task has the logged models of another run's attempt.
+        // A cached task has the logged models and undeclared files of another run's attempt.
         let selected = task
             .kept
             .iter()
@@ -215,6 +218,7 @@ fn directory_names(entries: &[KeptEntry], kind: KeptKind) -> Vec<String> {
     let plain_names = entries.iter().map(|KeptEntry { task, files, .. }| {
         let name = match kind {
             KeptKind::Changes | KeptKind::Wandb | KeptKind::Tensorboard => kind.as_str().to_owned(),
+            KeptKind::Undeclared => UNDECLARED_FILES.to_owned(),
             _ => format!("{}.{}", files.name.replace('/', "_"), kind.as_str()),
         };
         let is_other_rank = |it: &KeptEntry| it.task == *task && it.files.rank > 0;

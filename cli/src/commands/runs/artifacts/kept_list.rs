@@ -85,7 +85,11 @@ pub(crate) fn describe_kept_files(task: &v1::Task) -> String {
     let mut parts: Vec<String> = kept
         .map(|files| {
             let kind = files.kind.replace('_', " ");
-            let name = if files.name == kind { kind } else { format!("{kind} {}", files.name) };
+            let name = if files.name.trim_start_matches('_') == kind {
+                kind
+            } else {
+                format!("{kind} {}", files.name)
+            };
             format!("{name} ({})", describe_size(files))
         })
         .collect();

@@ -56,14 +56,9 @@ pub(crate) async fn for_kept_files(
     Ok(run)
 }
 
-/// Says how to get a run's partial outputs, if it has any.
+/// Says how to get a run's partial outputs and undeclared files, and names those that were left out.
 pub(crate) async fn suggest_partial_outputs(client: &Client, env: &CommandContext, run: &v1::Run) {
     let target = RunTarget { run: run.name.clone(), subpath: String::new() };
-    if run.state == RunState::Succeeded
-        && !kept::tasks(run, &target).any(|task| unkept_notice::announces_upload(&task.warning))
-    {
-        return;
-    }
     let waited = for_kept_files(client, env, run.clone(), &target, Some(QUIET_WAIT)).await;
     let run = waited.as_ref().unwrap_or(run);
 
@@ -72,11 +67,12 @@ pub(crate) async fn suggest_partial_outputs(client: &Client, env: &CommandContex
     let mut undeclared =
         entries.iter().filter(|it| it.files.name == unkept_notice::UNDECLARED_FILES);
     if let Some(entry) = undeclared.find(|entry| !entry.files.note.is_empty()) {
-        env.printer.warn(&escape_controls(&format!("warning: {}", entry.describe_note())));
+        env.printer.note(&escape_controls(&format!("note: {}", entry.describe_note())));
     }
-    if entries.iter().any(|entry| entry.is(KeptKind::Partial) && !entry.files.root.is_empty()) {
+    let has = |kind| entries.iter().any(|entry| entry.is(kind) && !entry.files.root.is_empty());
+    if has(KeptKind::Partial) && run.state != RunState::Succeeded {
         env.printer.suggest_command(&format!("runyard artifacts get {name} --partial"));
-    } else if is_uploading(run, &target) {
+    } else if has(KeptKind::Undeclared) || has(KeptKind::Partial) || is_uploading(run, &target) {
         env.printer.suggest_command(&format!("runyard artifacts ls {name}"));
     }
 }

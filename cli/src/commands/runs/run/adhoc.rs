@@ -8,7 +8,7 @@ use runyard_client::CommandContext;
 use runyard_errors::{CliError, Result};
 use runyard_init::AdhocSubmission;
 use runyard_pipeline::Pipeline;
-use runyard_proto::{unkept_notice, v1};
+use runyard_proto::v1;
 use runyard_text::{escape_controls, shell_quote, shell_quote_if_needed};
 use runyard_types::states::RunState;
 use serde_json::{Map, Value, json};
@@ -180,13 +180,6 @@ pub(super) async fn suggest_next_command(env: &CommandContext, run: &v1::Run) {
             root.display(),
             shell_quote(&format!("cd {inner} && {command}"))
         )));
-    }
-    let mut tasks = run.stages.iter().flat_map(|stage| &stage.tasks);
-    if !stage.contains_key("outputs")
-        && tasks.any(|it| unkept_notice::announces_upload(&it.warning))
-    {
-        env.printer
-            .note("the files that it wrote are kept until they expire, by default after 14 days");
     }
     if run.state == RunState::Succeeded && !folder.join(DEFAULT_NAME).exists() {
         let name = escape_controls(&run.name);

@@ -91,11 +91,6 @@ async fn follow_run(
     latest: &mut Option<v1::Run>,
 ) -> Result<v1::Run> {
     let mut stages = progress.stage_bars();
-    if file
-        .is_some_and(|file| file.adhoc.as_ref().is_some_and(|it| !it.stage.contains_key("outputs")))
-    {
-        stages.expect_undeclared_files();
-    }
     let mut unexplained = Vec::from_iter(file.iter().flat_map(|file| &file.pipeline.stages));
     unexplained.retain(|stage| stage.from_run.is_some() && stage.sibling.is_none());
     let mut formatter = LogFormatter::new(&env.printer).only_whole_lines(progress.is_live());

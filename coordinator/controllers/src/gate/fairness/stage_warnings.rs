@@ -142,10 +142,9 @@ mod tests {
 
     #[test]
     fn warning_of_an_evaluation_task_is_reported_once() {
-        let joined =
-            format!("it leaks; split it; a mount changed; {}", unkept_notice::compose("a."));
-        let tasks =
-            [("t-1/eval", joined.as_str()), ("t-1/eval", "a mount changed"), ("t-1/other", "x")];
+        let joined = "it leaks; split it; a mount changed; new files are not kept: a. \
+                      List scratch files in `.runyardscratch`";
+        let tasks = [("t-1/eval", joined), ("t-1/eval", "a mount changed"), ("t-1/other", "x")];
         assert_eq!(added("", &[], &tasks), ["|Task t-1/eval: a mount changed."]);
 
         let found = added("", &[], &[("t-1/eval", "old file (RY0524)")]);

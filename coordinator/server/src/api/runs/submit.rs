@@ -15,8 +15,8 @@ use runyard_leader::scheduling::placement::cluster_snapshot;
 use runyard_leader::shell::{host_in_stage, limit_time, shell_policy};
 use runyard_leader::{content_key, model_places, stage_spec, stalled_labels, untrusted_labels};
 use runyard_pipeline::{
-    Code, Diagnostic, IfRunning, Parsed, Pipeline, Selection, Source, Stage, StageKind, StageRole,
-    add_preparation_stages, parse_with_params, resolve_date_param, retain_stages,
+    Code, Collect, Diagnostic, IfRunning, Parsed, Pipeline, Selection, Source, Stage, StageKind,
+    StageRole, add_preparation_stages, parse_with_params, resolve_date_param, retain_stages,
     reuse_preparations_of,
 };
 use runyard_proto::v1::{CodeFile, SubmitRequest, SubmitResponse};
@@ -331,6 +331,10 @@ pub(crate) fn validate_except_secrets(
     let shell = request.shell.as_ref();
     for stage in &mut pipeline.stages {
         stage.tracks_mlflow |= request.tracks_mlflow;
+        if !view.state.version_keeps_all_writes() {
+            let merged = stage.outputs.values_mut().filter(|it| it.from == Collect::Merged);
+            merged.for_each(|output| output.from = Collect::First);
+        }
         // A file without new keys must run before `cluster finalize`. Its gates then ask instead.
         if !view.state.version_has_strict_defaults() {
             stage.needs_single_run = false;

@@ -17,16 +17,12 @@ const KINDS: Record<string, KeptKind> = {
     explanation: "The attempt did not succeed, so these files may be incomplete. No later stage, gate or cache uses them.",
     flag: "--partial",
   },
+  undeclared: { label: "other files", explanation: "The stage wrote these files outside its outputs. No later stage or gate uses them." },
   checkpoint: { label: "checkpoint", flag: "--checkpoint" },
   changes: { label: "changed files", explanation: "These are the files that were created or changed in the shell." },
   wandb: { label: "W&B runs", explanation: "Download these offline runs to upload them with `wandb sync`.", flag: "--wandb" },
   tensorboard: { label: "TensorBoard files", explanation: "Download these files to see their images and audio with `tensorboard --logdir`.", flag: "--tensorboard" },
   logged_model: { label: "logged model", flag: "--logged-models" },
-};
-
-const UNDECLARED: KeptKind = {
-  label: "partial output",
-  explanation: "The stage lacked an output, so the other files that it wrote were kept. No later stage, gate or cache uses them.",
 };
 
 export interface KeptEntry {
@@ -55,7 +51,7 @@ export function keptEntries(task: Task): KeptEntry[] {
   }));
 
   return task.kept.map((files) => {
-    const { label = files.kind, explanation = "" } = (files.name === "_undeclared" ? UNDECLARED : entryOf(KINDS, files.kind)) ?? {};
+    const { label = files.kind, explanation = "" } = entryOf(KINDS, files.kind) ?? {};
     const attempt = isOwn(task, files.attempt) ? shortKey(files.attempt) : files.attempt || shortKey(task.key);
     const origin = attempt + (gangs.has(files.attempt) ? `:${files.rank}` : "");
     return { key: keys.get(files) ?? "", name: files.name || files.kind, kindLabel: label, explanation, origin, files };
@@ -74,10 +70,10 @@ export function downloadArguments(task: Task, { kind, name, attempt }: KeptFiles
   const flag = entryOf(KINDS, kind)?.flag;
   // A name that would be read as a flag is left out.
   const names = /^[^-]/.test(name) ? [name] : [];
-  return ["artifacts", "get", isOwn(task, attempt) ? attempt : task.key, ...(flag ? [...names, flag] : [])];
+  return ["artifacts", "get", isOwn(task, attempt) ? attempt : task.key, ...(flag ? [...names, flag] : kind === "undeclared" ? names : [])];
 }
 
-/** A cached task has the logged models of another run's attempt. */
+/** A cached task has the logged models and undeclared files of another run's attempt. */
 function isOwn(task: Task, attempt: string): boolean {
   return attempt.startsWith(`${task.key}.`);
 }
