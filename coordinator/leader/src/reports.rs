@@ -14,5 +14,6 @@ mod node_faults;
 pub mod orphans;
 mod outputs;
 mod pending_reads;
+mod reads;
 pub mod rejected_outputs;
 mod size_limits;

@@ -248,6 +248,7 @@ pub(crate) const V8: u32 = 8;
 /// * A stage has `allow`, and a sweep can refuse a trial with several runs.
 /// * An output has `with-folder`.
 /// * A task with checkpoints is neither retried nor requeued after it has misread an input.
+/// * A task's result records what it has read, which a retry keeps.
 /// * Messages name `runyard approve` for a gate and for a step of a run's rollout; see `wording.rs`.
 pub(crate) const V9: u32 = 9;
 

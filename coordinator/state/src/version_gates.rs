@@ -34,6 +34,7 @@ impl Command {
             Self::DecideGate(gate) if gate.basis.iter().any(|it| !it.setups.is_empty()) => V9,
             Self::Deploy(deploy) if !deploy.questions.is_empty() => V9,
             Self::SubmitRun(run) if v9_run_feature(run).is_some() => V9,
+            Self::FinishAttempt(finish) if finish.result.reads.is_some() => V9,
             Self::SubmitRun(run) if v8_feature(&run.pipeline).is_some() => V8,
             Self::FinishAttempt(finish) if finish.result.has_unopened_model => V8,
             Self::SetHealth(set) if set.is_leaving => V8,
@@ -644,6 +645,11 @@ impl State {
 
     /// Returns whether a task with checkpoints ends with the attempt that has misread an input.
     pub(crate) fn version_ends_misread_tasks(&self) -> bool {
+        self.version >= V9
+    }
+
+    /// Returns whether a task's result can have `reads`.
+    pub fn version_records_reads(&self) -> bool {
         self.version >= V9
     }
 

@@ -98,6 +98,9 @@ impl SimAgent {
                 ended_ms: START_MS + process.ended_at,
                 ..Exit::default()
             });
+            let files = runyard_types::OpenedFiles([format!("{}.py", self.name)].into());
+            let reads = runyard_types::TaskReads { files: Some(files), ..Default::default() };
+            report.reads = (!self.is_older()).then(|| (&reads).into());
         }
         if report.result.as_ref().is_some_and(|result| result.succeeded) {
             report.outputs.clone_from(&process.outputs);

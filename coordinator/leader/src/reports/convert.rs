@@ -188,6 +188,7 @@ pub(crate) fn task_result(report: &wire::WorkerReport) -> Result<TaskResult, Sta
         device_kinds: Default::default(),
         has_misread_inputs: false,
         has_unopened_model: false,
+        reads: None,
         objective: None,
         mlflow: None,
         unverified_mounts: report.mounts_unsure.iter().cloned().collect(),

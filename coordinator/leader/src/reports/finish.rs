@@ -13,7 +13,7 @@ use runyard_types::{AttemptKey, Cause, Outcome, WorkerKey};
 
 use super::first_failure::{FailureKind, first_failure, rank_error};
 use super::outputs::{CollectOutputsError, WorkerOutputs, collect_outputs};
-use super::{checkpoints, convert, devices, node_faults, size_limits};
+use super::{checkpoints, convert, devices, node_faults, reads, size_limits};
 use crate::context::LeaderContext;
 use crate::metric_summary::complete_result;
 use crate::private_server::UNOPENED_MODEL_WARNING;
@@ -148,6 +148,7 @@ pub(super) fn finish(
     }
 
     size_limits::limit_result(&mut outcome, &mut result);
+    result.reads = reads::task_reads(state, &key.attempt, &final_reports);
     Some(FinishAction::Finish(Box::new(FinishAttempt {
         attempt: key.attempt.clone(),
         outcome,

@@ -99,6 +99,7 @@ impl Task {
         let mut result = TaskResult::default();
         if !self.cached {
             result.keep_registry_use_of(&self.result);
+            result.reads.clone_from(&self.result.reads);
         }
         result
     }

@@ -75,7 +75,9 @@ pub(crate) fn run(state: &State, soft_state: &LeaderSoftState, run: &Run) -> v1:
             .collect();
         let first = state.stage_tasks(&run.project, &run.name, &name).next();
         stage.has_shards = first.is_some_and(|task| task.shard.is_some());
-        if let [only_task] = stage.tasks.as_slice() {
+        if let [only_task] = stage.tasks.as_mut_slice() {
+            // The reads of a large matrix would not fit into one message.
+            only_task.reads = first.and_then(|task| task.result.reads.as_deref()).map(Into::into);
             stage.reason.clone_from(&only_task.reason);
             stage.reason_kind.clone_from(&only_task.reason_kind);
             if stage.state == TaskStatus::Running {
@@ -238,6 +240,7 @@ fn task(state: &State, soft_state: &LeaderSoftState, task: &Task) -> v1::Task {
             .producing_attempt()
             .map(|attempt| attempt.to_string())
             .unwrap_or_default(),
+        reads: None,
     }
 }
 
