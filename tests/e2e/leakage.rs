@@ -90,3 +90,47 @@ fn copied_test_set_makes_the_gate_ask_once_and_shared_rows_stop_the_stage() {
     assert!(!output.lines().any(|it| it.contains("warning") && it.contains(note)), "{output}");
     assert!(print(&["gate", "show", "fit-9/gate"]).contains(note));
 }
+
+const IN_SNAPSHOT: &str = r#"version: 3
+name: seen
+defaults: { resources: { cpu: 0.1 } }
+stages:
+  train:
+    run: cat train.csv test.csv train/* > model
+    outputs: { model: model }
+  eval:
+    evaluates: { model: train.model }
+    test: { files: [test.csv, "test/*"] }
+    run: (echo id,correct; seq 60 | sed 's/$/,1/') > rows.csv
+    results: rows.csv
+  gate:
+    gate: { results: eval, checks: { correct: { metric: correct, min: 0.5 } } }
+"#;
+
+#[test]
+fn gate_asks_about_rows_and_files_of_the_test_that_the_training_opened() {
+    let cluster = Cluster::shared(BINARY);
+    let code = cluster.folder("code");
+    // The test has the rows from 0 to 49, and the images from 0 to 19.
+    let run = |first_row: u32, first_image: u32, exit_code| {
+        let rows: String = (first_row..200).map(|x| format!("a,{x}\n")).collect();
+        write_files(&code, &[("train.csv", &format!("label,x\n{rows}"))]);
+        for number in 0..20 {
+            let image = (first_image + number).to_string();
+            write_files(&code, &[(&format!("train/{number}.png"), &image)]);
+            write_files(&code, &[(&format!("test/{number}.png"), &number.to_string())]);
+        }
+        let output = cluster.cli(&code, &["run", "--wait"]).exits(exit_code);
+        format!("{}{}", output.stdout, output.stderr)
+    };
+    let rows: String = (0..50).map(|x| format!("{x},{x},a\n")).collect();
+    let test = format!("id,x,label\n{rows}");
+    write_files(&code, &[("runyard.yaml", IN_SNAPSHOT), ("test.csv", &test), ("old.csv", &test)]);
+
+    // The training opens the test itself, but not its copy.
+    run(50, 20, 0);
+    let output = run(30, 20, WAITS);
+    assert!(output.contains("20 of the test's 50 rows, as in train.csv"), "{output}");
+    let output = run(50, 10, WAITS);
+    assert!(output.contains("10 of the test's 21 files, as in train/"), "{output}");
+}

@@ -5,6 +5,7 @@ mod added_columns;
 mod anchor;
 mod baseline;
 pub mod child_process;
+mod copied_test;
 mod decision;
 mod earlier_runs;
 mod examples_job;

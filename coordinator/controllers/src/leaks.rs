@@ -1,13 +1,14 @@
 //! Notices that an evaluation's data is the data on which its model was trained.
 //!
-//! It compares the listings of whole files, and so needs neither settings nor an agent. Finding single
-//! rows is the job of `overlap:`.
+//! It compares the listings of whole inputs, and so needs neither settings nor an agent. It also lists
+//! the files in which a gate looks for single files and rows of the test.
 
 mod comparison;
 mod file_roles;
 mod inputs;
 mod outcomes;
 mod periods;
+mod training_reads;
 
 use runyard_blobs::BlobStore;
 use runyard_evaluation::gate::Remark;
@@ -20,6 +21,7 @@ use runyard_types::{Cause, StageName};
 use self::comparison::{Leak, LeakKind, find_leaks};
 pub(crate) use self::file_roles::is_held_out;
 use self::inputs::RunInputs;
+pub(crate) use self::training_reads::{LocatedFiles, ReadFiles, read_files};
 
 /// Returns whether a stage with captured rows can start. It waits for the run's other selections, because
 /// only the selected rows show whether a training leaves a gap before its test.

@@ -8,6 +8,7 @@ mod overrides;
 mod promotion;
 mod registry_mentions;
 mod server_changes;
+mod server_code;
 mod snapshots;
 mod sources;
 

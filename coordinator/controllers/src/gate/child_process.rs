@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::stream::{Stream, StreamExt as _};
 use nix::sys::signal::Signal;
+use runyard_checks::CopiedRows;
 use runyard_evaluation::gate::ExampleDifferences;
 use runyard_requests::admission::child_limits::limit_own_resources;
 use runyard_support::truncate_with_ellipsis;
@@ -18,6 +19,7 @@ use serde::de::DeserializeOwned;
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 
+use super::copied_test::find_job_copies;
 use super::examples_job::compare_examples;
 use super::job::{GateJobResult, judge};
 use super::live::run_job;
@@ -36,6 +38,8 @@ const ALLOCATOR_SETTING: (&str, &str) = ("_RJEM_MALLOC_CONF", "oversize_threshol
 const COMPARE_VARIABLE: &str = "RUNYARD_GATE_COMPARES_EXAMPLES";
 /// Set for a child that counts the rows of tables.
 const COUNT_VARIABLE: &str = "RUNYARD_GATE_COUNTS_ROWS";
+/// Set for a child that looks for a test's rows in training data.
+const COPIES_VARIABLE: &str = "RUNYARD_GATE_FINDS_COPIES";
 /// Set for a child that runs a job of the live controller.
 const LOOK_VARIABLE: &str = "RUNYARD_GATE_LOOKS_AT_TRAFFIC";
 /// Maximum size of the child's stderr in a reason, in bytes.
@@ -71,6 +75,16 @@ pub(super) async fn count_in_child(
 ) -> Result<Vec<RowCount>, String> {
     let mut command = child_command(program);
     command.env(COUNT_VARIABLE, "1");
+    run(&mut command, input, CHILD_TIMEOUT).await
+}
+
+/// Like [`evaluate_in_child`], for the job that looks for a test's rows.
+pub(super) async fn find_copies_in_child(
+    program: &Path,
+    input: impl Stream<Item = Result<Bytes, String>>,
+) -> Result<CopiedRows, String> {
+    let mut command = child_command(program);
+    command.env(COPIES_VARIABLE, "1");
     run(&mut command, input, CHILD_TIMEOUT).await
 }
 
@@ -173,6 +187,7 @@ pub fn gate_child_main() -> i32 {
     let answer = match std::env::var_os(COMPARE_VARIABLE) {
         Some(_) => encode(&compare_examples(input)),
         None if std::env::var_os(COUNT_VARIABLE).is_some() => encode(&count_job_rows(input)),
+        None if std::env::var_os(COPIES_VARIABLE).is_some() => encode(&find_job_copies(input)),
         None if std::env::var_os(LOOK_VARIABLE).is_some() => run_job(input),
         None => encode(&judge(input)),
     };

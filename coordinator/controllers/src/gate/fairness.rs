@@ -16,13 +16,14 @@ use runyard_leader::release::{
 };
 use runyard_leader::resolve::model_version;
 use runyard_leader::{stalled_labels, untrusted_labels};
-use runyard_pipeline::Gate;
+use runyard_pipeline::{Gate, Risk};
 use runyard_state::State;
 use runyard_state::entity::Run;
 use runyard_types::FrozenText;
 use runyard_types::TaskKey;
 use tonic::Status;
 
+use super::copied_test;
 use super::earlier_runs::{LoadedRun, runs_with_earlier_tests};
 use super::prepare::ComparisonNotes;
 use super::released_run::releasing_gate;
@@ -98,9 +99,9 @@ pub(super) async fn review(
     record.is_test_a_period =
         evaluation.is_some_and(|stage| stage.inputs.values().any(|input| input.rows.is_some()));
 
-    let results = gate.results.clone();
+    let (results, loaded) = (gate.results.clone(), current.clone());
     let read_setup = move |store: &BlobStore| {
-        let (state, run) = (&*current.state, &*current.run);
+        let (state, run) = (&*loaded.state, &*loaded.run);
         let mut questions = Vec::new();
         if let Some(evaluation) = run.pipeline.stage(results.as_str()) {
             let leaks = leaks::report(store, state, run, evaluation);
@@ -114,7 +115,13 @@ pub(super) async fn review(
         }
         (record, questions)
     };
-    let (mut record, setup_questions) = read_store(&ctx.store, read_setup).await?;
+    let (mut record, mut setup_questions) = read_store(&ctx.store, read_setup).await?;
+    if let Some(evaluation) = evaluation
+        && setup_questions.iter().all(|it| it.risk != Risk::TestInTraining)
+        && let Some(question) = copied_test::find(ctx, &current, evaluation, &mut record).await?
+    {
+        setup_questions.insert(0, question);
+    }
 
     // The questions are among the remarks for a moment, so that no task's warning repeats them.
     record.remarks.splice(..0, setup_questions.iter().map(|it| it.warning.clone()));

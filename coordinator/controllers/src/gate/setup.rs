@@ -22,7 +22,7 @@ use super::{unopened_model, unused_weights};
 
 /// A doubt about how a verdict came about.
 pub(super) struct SetupQuestion {
-    risk: Risk,
+    pub(super) risk: Risk,
     pub(super) warning: Remark,
     /// Identifies what a yes covers.
     setup: Digest,

@@ -18,7 +18,7 @@ use super::comparison::{DataFile, DataInput};
 use super::file_roles::{FileRole, role_of};
 
 /// Maximum number of trees that are listed for each side. The outputs of a matrix are one tree each.
-const LISTINGS_MAX: usize = 64;
+pub(super) const LISTINGS_MAX: usize = 64;
 
 #[derive(Clone, Copy)]
 pub(super) struct RunInputs<'a> {
@@ -74,7 +74,10 @@ impl<'a> RunInputs<'a> {
     }
 
     /// Returns the inputs that all tasks of `stage` share. A task that was restored has them too.
-    fn inputs_read(self, stage: &Stage) -> impl Iterator<Item = &'a ResolvedInput> + use<'a> {
+    pub(super) fn inputs_read(
+        self,
+        stage: &Stage,
+    ) -> impl Iterator<Item = &'a ResolvedInput> + use<'a> {
         let tasks = self.state.stage_tasks(&self.run.project, &self.run.name, &stage.name);
         let inputs = tasks.map(|task| &task.inputs).find(|inputs| !inputs.is_empty());
         inputs.into_iter().flat_map(|inputs| inputs.iter())
@@ -141,7 +144,7 @@ impl<'a> RunInputs<'a> {
         is_promoted || self.is_model(&input.source)
     }
 
-    fn may_be_data(self, stage: &Stage, name: &str) -> bool {
+    pub(super) fn may_be_data(self, stage: &Stage, name: &str) -> bool {
         stage.inputs.get(name).is_some_and(|input| !self.is_model(&input.source))
     }
 

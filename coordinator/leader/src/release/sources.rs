@@ -24,6 +24,7 @@ use runyard_types::FrozenText::{
 use runyard_types::{Digest, Name, StageName, TrafficSettings};
 
 use super::server_changes::server_changes;
+use super::server_code::whole_snapshot_code;
 use super::snapshots::CodeSnapshots;
 use crate::captured_inputs::datasets_with_traffic;
 use crate::{content_key, stage_spec};
@@ -285,8 +286,10 @@ impl SourceReader<'_> {
         }
 
         // The pipeline file is left out, so that a change of `replicas` is no change of the code.
-        let code =
-            files.whole_snapshot.as_ref().map_or_else(|| files.fingerprint(), Fingerprint::of);
+        let code = match &files.whole_snapshot {
+            Some(code) => whole_snapshot_code(self, (stage, deploy), &files, code),
+            None => files.fingerprint(),
+        };
         Some(ServerSources { sources, code: Some(code) })
     }
 

@@ -5,6 +5,7 @@
 
 mod column_kinds;
 mod comparable;
+pub(super) mod copies;
 mod tables;
 mod test_index;
 

@@ -1,6 +1,7 @@
 //! Tests summaries and checks on files in each format.
 
 mod changed_files;
+mod copies;
 mod drift;
 mod false_alarms;
 mod keys_and_values;

@@ -1,0 +1,56 @@
+//! Tests the search for a test's rows in training data, without settings.
+
+use std::ops::Range;
+
+use runyard_checks::{TestColumns, find_copied_rows};
+
+fn table(header: &str, rows: Range<u32>, row: impl Fn(u32) -> String) -> (String, Vec<u8>) {
+    let rows: String = rows.map(|number| row(number) + "\n").collect();
+    ("rows.csv".to_owned(), format!("{header}\n{rows}").into_bytes())
+}
+
+/// Returns the number of copies, if the gate would ask. The first of `files` is the test.
+fn copied(files: &[(String, Vec<u8>)], settings: &TestColumns) -> Option<usize> {
+    find_copied_rows(files, 1, settings).copies.map(|copies| copies.copied)
+}
+
+#[test]
+fn copies_are_found_in_other_columns_and_without_their_id() {
+    let test = table("key,x,label", 0..200, |it| format!("t{it},{it},{}", it % 2));
+    let training = |rows| table("Label,extra,x", rows, |it| format!("{},e,{it}.0", it % 2));
+    let settings = TestColumns { id: Some("key".into()), ..TestColumns::default() };
+
+    assert_eq!(copied(&[test.clone(), training(170..9000)], &settings), Some(30));
+    assert_eq!(copied(&[test.clone(), training(198..9000)], &settings), None);
+    assert_eq!(copied(&[test, training(200..9000)], &settings), None);
+}
+
+#[test]
+fn rows_that_repeat_by_chance_are_no_copies() {
+    // The second test has no duplicates of its own, but the training data shows that rows repeat.
+    for values in [7, 300] {
+        let side = |rows| table("id,x,label", rows, |it| format!("{it},{},a", it % values));
+        assert_eq!(copied(&[side(0..100), side(100..9000)], &TestColumns::default()), None);
+    }
+}
+
+#[test]
+fn table_that_shares_only_a_key_has_no_copies() {
+    let test = table("customer,label", 0..100, |it| format!("{it},1"));
+    let features = table("customer,age", 0..900, |it| format!("{it},30"));
+    assert_eq!(copied(&[test, features], &TestColumns::default()), None);
+}
+
+#[test]
+fn only_selected_rows_are_the_test_and_a_bad_table_is_named() {
+    let split = |number| if number < 50 { "test" } else { "train" };
+    let all = table("x,split", 0..200, |it| format!("{it},{}", split(it)));
+    let training = |rows| table("x,split", rows, |it| format!("{it},train"));
+    let settings = TestColumns { id: None, filter: [("split".into(), "test".into())].into() };
+
+    assert_eq!(copied(&[all.clone(), training(50..200)], &settings), None);
+    let files = [all, ("bad.parquet".into(), b"no".to_vec()), training(0..200)];
+    let found = find_copied_rows(&files, 1, &settings);
+    assert_eq!(found.copies.map(|it| (it.copied, it.first_file)), Some((50, 2)));
+    assert_eq!(found.unreadable_files, [1]);
+}
