@@ -12,7 +12,7 @@ use std::path::Path;
 
 pub(super) use command::compose as from_command;
 pub(super) use dvc::compose as from_dvc;
-pub(super) use from_run::{check as check_from_run, compose as from_run};
+pub(super) use from_run::{check as check_from_run, compose as from_run, propose_datasets};
 pub(super) use sweep::compose as from_wandb;
 
 use crate::gap::PipelineGap;

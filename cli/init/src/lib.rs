@@ -21,6 +21,7 @@ mod release_options;
 mod repository;
 mod shell;
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use runyard_pipeline::{Severity, WandbSweep};
@@ -116,6 +117,16 @@ pub fn generate_from_run(
     let generated = finish(root, &repository, composed);
     // The pipeline must get the same code as the run.
     Ok(GeneratedPipeline { environment_file, ignore_text: None, ..generated })
+}
+
+/// Proposes the [`ReleaseOptions::datasets`] with which a triggered run would have all data.
+pub fn propose_datasets(
+    root: &Path,
+    name: &str,
+    run: &ObservedRun,
+    options: &ReleaseOptions,
+) -> BTreeMap<String, String> {
+    compose::propose_datasets(run, options, &repository::list(root), name)
 }
 
 /// Checks `options` before their `scoring` is known.

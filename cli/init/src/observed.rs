@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use runyard_text::shell_quote_if_needed;
+use runyard_types::TaskReads;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -70,6 +71,7 @@ pub struct ObservedRun {
     /// The files and directories of the code snapshot.
     pub code_files: BTreeSet<String>,
     pub code_dirs: BTreeSet<String>,
+    pub reads: TaskReads,
     /// The files that the command created or changed outside its outputs, the largest first.
     pub written_files: Vec<String>,
     /// The names of the declared outputs in which the command left files.

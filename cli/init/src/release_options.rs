@@ -1,6 +1,6 @@
 //! What the user says about judging and serving the model of a run, which the run cannot show.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_pipeline::{ExampleLayout, Examples};
 
@@ -60,6 +60,8 @@ pub struct ReleaseOptions {
     /// The server's shell code. Without it, the deployment is a comment.
     pub serve: Option<String>,
     pub scoring: Scoring,
+    /// The name of the dataset that has each path of the data outside git.
+    pub datasets: BTreeMap<String, String>,
 }
 
 /// The examples on which the model is judged.

@@ -47,6 +47,13 @@ pub fn test_helpers(
         inputs.any(|input| input.source.holds_file(path))
     };
     let mut helpers = test_scripts(evaluation, paths, read);
+    // A script with only `predict` neither reads nor scores examples, so it imports the model's code.
+    let has_test_code = |path: &String| {
+        read(path).is_none_or(|text| text.contains("def score") || text.contains("def examples"))
+    };
+    if evaluation.examples.is_some() && !helpers.iter().any(has_test_code) {
+        return BTreeSet::new();
+    }
     helpers.retain(|path| !listed.matches(path) && !is_test_input(path));
 
     let paths = paths.iter().copied().collect();

@@ -15,7 +15,7 @@ pub(super) fn block(repository: &Repository, uploads: &BTreeSet<String>) -> Stri
     } else {
         let explanation = format!(
             "# A triggered run sees only what is in git, and this data is not: {}.\n\
-             # Commit it (with Git LFS if it is large) or use a `mount:` input.\n\
+             # Commit it, or make it a dataset with `runyard datasets add` and use that as an input.\n\
              # Then uncomment these lines.\n",
             format_names(uploads)
         );

@@ -7,6 +7,7 @@ mod diff;
 mod diff_view;
 mod view;
 
+pub(crate) use add::add_quietly;
 pub(crate) use diff_view::column_ranking;
 pub(crate) use view::DatasetView;
 

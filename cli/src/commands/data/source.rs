@@ -28,7 +28,7 @@ const DEFAULT_EXCLUDES: [&str; 4] = [".git", ".dvc/", ".runyard/", "/.cache/hugg
 const UPLOADS_MAX: u32 = 3;
 
 /// The flags that select the files of a new version.
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Default, clap::Args)]
 pub(crate) struct SelectionArgs {
     /// Leave out the files that match this gitignore pattern; repeatable
     #[arg(long, value_name = "GLOB")]

@@ -1,6 +1,7 @@
 //! `runyard init`: generates a pipeline file from a run, a command or the files of DVC or W&B, with its gaps marked.
 
 mod ask;
+mod datasets;
 mod from_run;
 mod release;
 mod test_data;
@@ -77,7 +78,12 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let mut judged = None;
     let generated = match (&observed, &args.from_wandb) {
         (Some(observed), _) => {
-            let options = Box::pin(release::options(env, &args.release, &root, observed)).await?;
+            let mut options =
+                Box::pin(release::options(env, &args.release, &root, observed)).await?;
+            let proposed = runyard_init::propose_datasets(&root, &name, &observed.run, &options);
+            if !args.dry_run && Box::pin(datasets::offer(env, &root, &proposed)).await? {
+                options.datasets = proposed;
+            }
             judged = options.test_data.is_some().then(|| options.clone());
             runyard_init::generate_from_run(&root, &name, &observed.run, &options)
                 .map_err(release::usage_error)?

@@ -1,17 +1,19 @@
 //! Decides which of a run's outputs is the model, and joins its parts into one output.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_pipeline::output_path::{OutputMatcher, clears_matches, is_pattern, literal_dir};
 
 use super::paths::{file_name, is_model_file, summarize};
 use crate::error::InitError;
 use crate::observed::ObservedRun;
-use crate::paths::folder_of;
+use crate::paths::{folder_of, is_within};
 use crate::release_options::ReleaseOptions;
 
-/// Plots and logs, which no server loads.
-const REPORT_ENDINGS: [&str; 7] = [".png", ".jpg", ".jpeg", ".gif", ".svg", ".pdf", ".log"];
+/// Plots, logs and MLflow's database, which no server loads.
+const REPORT_ENDINGS: [&str; 8] =
+    [".png", ".jpg", ".jpeg", ".gif", ".svg", ".pdf", ".log", "mlflow.db"];
+const MLFLOW_STORE: &str = "mlruns";
 
 /// Where the model comes from.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -44,6 +46,9 @@ pub(super) fn choose(
         return Ok(Some(ModelSource::Path((*path).to_owned())));
     }
     // Existing code loads files, so those come before a copy in MLflow.
+    if candidates.len() > 1 {
+        candidates.retain(|path| file_name(path) != MLFLOW_STORE);
+    }
     match (candidates.as_slice(), Vec::from_iter(&run.logged_models).as_slice()) {
         ([path], _) => return Ok(Some(ModelSource::Path(path.clone()))),
         ([], [name]) if declared.is_empty() => {
@@ -125,13 +130,20 @@ fn choose_named(
     Ok(ModelSource::Path(join(run, &parts, paths)))
 }
 
-/// Groups the paths of files by their folder. A directory is a group of its own, and paths with
-/// nothing but plots and logs are in none.
+/// Groups the paths of files by their folder. A directory is a group of its own, unless it is in a
+/// model's folder. Paths with nothing but plots and logs are in none.
 fn group_by_folder(run: &ObservedRun, paths: &[String]) -> Vec<Vec<String>> {
     let is_report = |file: &str| REPORT_ENDINGS.iter().any(|ending| file.ends_with(ending));
+    let models = run.written_files.iter().filter(|file| is_model_file(file) && file.contains('/'));
+    let model_folders = BTreeSet::from_iter(models.map(|file| folder_of(file)));
+
     let mut groups = BTreeMap::<&str, Vec<String>>::new();
     for path in paths.iter().filter(|path| !files_at(run, path).all(is_report)) {
-        let folder = if is_directory(run, path) { path } else { folder_of(path) };
+        let folder = match model_folders.iter().find(|it| is_within(path, it)) {
+            Some(folder) if file_name(path) != MLFLOW_STORE => *folder,
+            _ if is_directory(run, path) => path.as_str(),
+            _ => folder_of(path),
+        };
         groups.entry(folder).or_default().push(path.clone());
     }
     groups.into_values().collect()
@@ -175,6 +187,12 @@ pub(super) fn directory(run: &ObservedRun, path: &str) -> String {
     let path = crate::paths::normalize(path);
     let folder = if is_file && !is_pattern(&path) { folder_of(&path) } else { literal_dir(&path) };
     crate::paths::normalize(folder)
+}
+
+/// Returns whether the output at `path` names single files of its directory, which also holds others.
+pub(super) fn shares_folder(run: &ObservedRun, path: &str) -> bool {
+    let dir = directory(run, path);
+    dir != path && files_at(run, path).any(|file| crate::paths::normalize(folder_of(file)) == dir)
 }
 
 /// Returns whether a file at `path` is named like a model.

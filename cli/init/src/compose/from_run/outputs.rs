@@ -3,19 +3,22 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use runyard_pipeline::output_path::{OutputMatcher, literal_dir};
+use runyard_pipeline::output_path::{OutputMatcher, literal_dir, path_in_folder};
 use runyard_pipeline::variable_suffix;
 use runyard_text::numbered_checkpoint;
 use serde_json::{Map, Value, json};
 
 use super::super::yaml;
-use super::checkpoints;
 use super::model::{self, ModelSource};
-use super::paths::{self, summarize};
+use super::paths::{self, prefixes, summarize};
+use super::{checkpoints, unpacked};
 use crate::error::InitError;
 use crate::job::Job;
 use crate::observed::ObservedRun;
+use crate::paths::is_within;
 use crate::release_options::ReleaseOptions;
+
+const WITH_FOLDER: &str = "with-folder";
 
 pub(super) struct DeclaredOutputs {
     pub(super) outputs: Map<String, Value>,
@@ -52,24 +55,31 @@ pub(super) fn declare(
         let names = summarize(&Vec::from_iter(checkpoints.iter().copied()));
         job.notes.push(format!("numbered checkpoints are not kept: {names}"));
     }
-    let mut run = run.clone();
-    run.written_files
-        .retain(|it| numbered_checkpoint(it).is_none_or(|it| !checkpoints.contains(it)));
+    let data = unpacked::paths(run, &named);
+    let (observed, mut run) = (run, run.clone());
+    run.written_files.retain(|file| {
+        let is_data =
+            prefixes(file).any(|it| data.contains(it)) && !observed.code_files.contains(file);
+        !is_data && numbered_checkpoint(file).is_none_or(|it| !checkpoints.contains(it))
+    });
     let run = &run;
 
     let confirmed = confirmed_outputs(run, job);
     let declared =
         confirmed.iter().filter_map(|(name, it)| Some((name.as_str(), it["path"].as_str()?)));
     let declared = Vec::from_iter(declared);
-    let test_paths = written_test_data(run, options, &declared)?;
+    let test_paths = written_test_data(observed, options, &declared)?;
+    let tests = Vec::from_iter(test_paths.iter().map(|path| test_output(observed, path)));
 
     let reserved =
         Vec::from_iter(declared.iter().map(|(_, path)| *path).chain(test_paths.iter().copied()));
     let mut paths = paths::choose(run, &reserved, &named, job);
     let chosen = model::choose(run, options, &declared, &mut paths)?;
-    let all_paths = reserved.iter().copied().chain(paths.iter().map(String::as_str));
+    let all_paths = (declared.iter().map(|(_, path)| *path))
+        .chain(tests.iter().filter_map(Value::as_str))
+        .chain(paths.iter().map(String::as_str));
     let mkdir_line = paths::restore_directories(
-        run,
+        observed,
         &Vec::from_iter(all_paths.map(OutputMatcher::new)),
         &declared,
         job,
@@ -80,7 +90,15 @@ pub(super) fn declare(
     let mut taken = BTreeSet::from_iter(taken.map(variable_suffix));
     let mut add = |name: &str, mut output: Value| {
         let path = output.as_str().or(output["path"].as_str()).unwrap_or_default().to_owned();
-        let excluded = checkpoints::exclusions(&path, &checkpoints);
+        let mut excluded = checkpoints::exclusions(&path, &checkpoints);
+        if name == "model" && output.get(WITH_FOLDER).is_some() {
+            let dir = model::directory(run, &path);
+            let files =
+                observed.written_files.iter().filter(|it| path_in_folder(&dir, it).is_some());
+            let found = files.filter_map(|file| prefixes(file).find(|it| data.contains(it)));
+            let inner = found.filter_map(|it| path_in_folder(&dir, it));
+            excluded.extend(inner.map(|it| format!("/{}", paths::escape(it))));
+        }
         if !excluded.is_empty() {
             output = if output.is_object() { output } else { json!({ "path": path }) };
             output["exclude"] = json!(excluded);
@@ -97,12 +115,16 @@ pub(super) fn declare(
         ModelSource::Path(path) => {
             let name =
                 declared.iter().find(|(_, it)| it == path).map(|(name, _)| (*name).to_owned());
-            let output = name.unwrap_or_else(|| add("model", json!({ "path": path })));
-            ModelOutput { output, dir: Some(model::directory(run, path)) }
+            let (dir, mut keys) = (model::directory(run, path), json!({ "path": path }));
+            // Files that `--model` names are all of the model.
+            if model::shares_folder(run, path) && (named.is_empty() || named.contains(&dir)) {
+                keys[WITH_FOLDER] = json!(true);
+            }
+            ModelOutput { output: name.unwrap_or_else(|| add("model", keys)), dir: Some(dir) }
         }
     });
-    let test_output = |path: &&str| ((*path).to_owned(), add("test", json!(paths::escape(path))));
-    let test_outputs = test_paths.iter().map(test_output).collect();
+    let tests = test_paths.iter().zip(tests);
+    let test_outputs = tests.map(|(path, it)| ((*path).to_owned(), add("test", it))).collect();
 
     let mut guesses = Vec::new();
     for path in &paths {
@@ -192,6 +214,23 @@ fn written_test_data<'a>(
         written.push(path.as_str());
     }
     Ok(written)
+}
+
+/// Returns the output for test data that the run wrote at `path`. It leaves the snapshot's other files
+/// there to the training, such as the archive that it unpacks.
+fn test_output(run: &ObservedRun, path: &str) -> Value {
+    let written = run.written_files.iter().filter(|file| is_within(file, path));
+    let written = BTreeSet::from_iter(written.map(String::as_str));
+    let is_shared =
+        run.code_files.iter().any(|it| is_within(it, path) && !written.contains(it.as_str()));
+    match written.iter().find_map(|file| path_in_folder(path, file)?.split('/').next()) {
+        Some(first) if is_shared => {
+            let [folder, first] = [path, first].map(paths::escape);
+            let pattern = format!("{folder}/{{{}}}", first.replace(',', "?"));
+            json!({ "path": pattern, "with-folder": true })
+        }
+        _ => json!(paths::escape(path)),
+    }
 }
 
 /// Returns the note on which output is judged. Adds a gap where later stages could read an old file.

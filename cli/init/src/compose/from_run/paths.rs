@@ -43,7 +43,7 @@ pub(super) fn choose(
     if !rewritten.is_empty() {
         job.notes.push(format!(
             "the run rewrote {}, which it probably also reads: each training starts with the version in \
-             your repository, and no output keeps the new one",
+             your repository",
             summarize(&rewritten)
         ));
     }
@@ -207,9 +207,13 @@ pub(super) fn restore_directories(
 
 /// Returns whether `path` is named like a model. Downloaded datasets have the same extensions.
 pub(super) fn is_model_file(path: &str) -> bool {
-    let is_data = |dir| matches!(dir, "data" | "dataset" | "datasets");
     let is_model = |it| MODEL_EXTENSIONS.contains(&it) || RARE_MODEL_EXTENSIONS.contains(&it);
-    file_name(path).split('.').skip(1).any(is_model) && !folder_of(path).split('/').any(is_data)
+    file_name(path).split('.').skip(1).any(is_model)
+        && !folder_of(path).split('/').any(is_data_folder)
+}
+
+pub(super) fn is_data_folder(name: &str) -> bool {
+    matches!(name, "data" | "dataset" | "datasets")
 }
 
 /// Replaces the characters that are special in an output's path by `?`, which matches them.
@@ -230,6 +234,6 @@ pub(super) fn file_name(path: &str) -> &str {
 }
 
 /// Returns the directories above `path`, the outermost first, and then `path` itself.
-fn prefixes(path: &str) -> impl Iterator<Item = &str> {
+pub(super) fn prefixes(path: &str) -> impl Iterator<Item = &str> {
     path.match_indices('/').map(|(end, _)| &path[..end]).chain([path])
 }

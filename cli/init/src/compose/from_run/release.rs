@@ -7,6 +7,7 @@ use runyard_pipeline::{PathPatterns, PatternDialect};
 use serde_json::Value;
 
 use super::super::yaml::{self, comment_out};
+use super::inputs::hub_models;
 use super::outputs::DeclaredOutputs;
 use super::paths::file_name;
 use super::test_data::{TestParts, TestStages, examples_block};
@@ -46,18 +47,6 @@ fn readme_patterns(run: &ObservedRun) -> Vec<String> {
     });
     let others = BTreeSet::from_iter(others.map(|file| format!("**/{}", literal(file_name(file)))));
     [README_PATTERN.to_owned()].into_iter().chain(others).collect()
-}
-
-/// Returns the line that keeps READMEs, the evaluation and `other_files` out of a stage's code.
-pub(super) fn code_exclude_line(
-    run: &ObservedRun,
-    other_files: &[String],
-    model: Option<&str>,
-) -> String {
-    let mut patterns = [readme_patterns(run), vec![SCRIPT.to_owned()]].concat();
-    patterns.extend(other_files.iter().map(|path| literal(path)));
-    patterns.extend(model.map(str::to_owned));
-    format!("    code-exclude: {}\n", yaml::list(&patterns))
 }
 
 /// Returns a pattern of `code:` that matches only `path`.
@@ -101,9 +90,15 @@ impl ReleaseStages<'_> {
         let mut text = format!("\n  {}:\n", test.evaluation);
         text.extend(test.gaps.iter().map(|gap| gap.todo_comment(4)));
         text += &format!("    evaluates: {{ model: {} }}\n", self.model_output());
-        if !inputs.is_empty() {
+        let mut all_inputs = inputs.clone();
+        if !has_server {
+            let mut taken = BTreeSet::from(["MODEL", "TEST"].map(str::to_owned));
+            let models = hub_models(self.run, &mut taken).into_iter();
+            all_inputs.extend(models.map(|(name, source)| (yaml::string(&name), flow(&source))));
+        }
+        if !all_inputs.is_empty() {
             text += "    inputs:\n";
-            text.extend(inputs.iter().map(|(name, input)| format!("      {name}: {input}\n")));
+            text.extend(all_inputs.iter().map(|(name, input)| format!("      {name}: {input}\n")));
         }
         if has_server {
             text += &format!(
@@ -190,7 +185,13 @@ impl ReleaseStages<'_> {
         let mut text = format!("\n  {SERVE_STAGE}:\n");
         text.extend(self.server_gaps.iter().map(|gap| gap.todo_comment(4)));
         text += &self.model_dir_line();
-        text += &code_exclude_line(self.run, &[], None);
+        let excluded = [readme_patterns(self.run), vec![SCRIPT.to_owned()]].concat();
+        text += &format!("    code-exclude: {}\n", yaml::list(&excluded));
+        let models = hub_models(self.run, &mut BTreeSet::from(["MODEL".to_owned()]));
+        if !models.is_empty() {
+            text += &format!("    inputs: {}\n", flow(&models.into()));
+            text += "    env: { HF_HUB_OFFLINE: \"1\" }    # so only these commits are loaded; list any other Hub model too\n";
+        }
         if !self.server.secrets.is_empty() {
             text += &format!("    secrets: {}\n", yaml::list(&self.server.secrets));
         }

@@ -9,7 +9,7 @@ use super::super::yaml;
 use super::outputs::DeclaredOutputs;
 use super::{TRAIN_STAGE, flow};
 use crate::gap::PipelineGap;
-use crate::release_options::TestData;
+use crate::release_options::{ReleaseOptions, TestData};
 
 /// An evaluation and its gate.
 pub(super) struct TestStages<'a> {
@@ -21,12 +21,20 @@ pub(super) struct TestStages<'a> {
 }
 
 impl<'a> TestStages<'a> {
-    pub(super) fn first(data: &'a TestData, outputs: &DeclaredOutputs) -> Self {
-        Self::new("eval", "gate", data, outputs)
+    pub(super) fn first(
+        data: &'a TestData,
+        outputs: &DeclaredOutputs,
+        options: &ReleaseOptions,
+    ) -> Self {
+        Self::new("eval", "gate", data, outputs, options)
     }
 
-    pub(super) fn holdout(data: &'a TestData, outputs: &DeclaredOutputs) -> Self {
-        Self::new("holdout-eval", "holdout", data, outputs)
+    pub(super) fn holdout(
+        data: &'a TestData,
+        outputs: &DeclaredOutputs,
+        options: &ReleaseOptions,
+    ) -> Self {
+        Self::new("holdout-eval", "holdout", data, outputs, options)
     }
 
     fn new(
@@ -34,8 +42,9 @@ impl<'a> TestStages<'a> {
         gate: &'static str,
         data: &'a TestData,
         outputs: &DeclaredOutputs,
+        options: &ReleaseOptions,
     ) -> Self {
-        let parts = TestParts::new(data, &outputs.test_outputs);
+        let parts = TestParts::new(data, &outputs.test_outputs, options);
         let gaps = data.gaps.iter().map(|gap| PipelineGap::new(Some(evaluation), gap)).collect();
         Self { evaluation, gate, data, parts, gaps }
     }
@@ -56,24 +65,21 @@ pub(super) struct TestParts {
     pub(super) files: Vec<String>,
     /// Each input's name and YAML.
     pub(super) inputs: Vec<(String, String)>,
-    /// The paths that are uploaded from this host.
-    pub(super) uploads: Vec<String>,
 }
 
 impl TestParts {
     /// `outputs` has each path that the training writes, with the name of its output.
-    fn new(data: &TestData, outputs: &[(String, String)]) -> Self {
-        let mut parts = Self { files: Vec::new(), inputs: Vec::new(), uploads: Vec::new() };
+    fn new(data: &TestData, outputs: &[(String, String)], options: &ReleaseOptions) -> Self {
+        let mut parts = Self { files: Vec::new(), inputs: Vec::new() };
         parts.inputs.extend(data.dataset.iter().map(|it| ("test".to_owned(), yaml::string(it))));
 
         for path in &data.paths {
-            let source = match outputs.iter().find(|(written, _)| written == path) {
-                Some((_, output)) => format!("{TRAIN_STAGE}.{output}"),
-                None if data.ignored_paths.contains(path) => {
-                    parts.uploads.push(path.clone());
-                    format!("file:{path}")
-                }
-                None => {
+            let output = outputs.iter().find(|(written, _)| written == path);
+            let source = match (output, options.datasets.get(path)) {
+                (Some((_, output)), _) => format!("{TRAIN_STAGE}.{output}"),
+                (None, Some(name)) => format!("dataset://{name}"),
+                (None, None) if data.ignored_paths.contains(path) => format!("file:{path}"),
+                (None, None) => {
                     parts.files.push(path.clone());
                     continue;
                 }

@@ -35,14 +35,29 @@ fn generate(run: &ObservedRun) -> (GeneratedPipeline, Stage, String) {
 #[test]
 fn outputs_cover_the_next_runs_files_and_no_code() {
     for (code, written, expected, gaps) in [
-        ("", "net.h5 loss.png", "loss: loss.png|model: { path: net.h5, type: model }", 0),
-        ("", "data/raw/a.pt out/2026/b.pth", "data: data|model: { path: out, type: model }", 0),
-        ("nets/cnn.py", "nets/best.pt", "model: { path: nets/best.pt, type: model }", 0),
+        (
+            "",
+            "net.h5 loss.png",
+            "loss: loss.png|model: { path: net.h5, type: model, with-folder: true }",
+            0,
+        ),
+        ("", "data/raw/a.pt out/2026/b.pth", "model: { path: out, type: model }", 0),
+        (
+            "nets/cnn.py",
+            "nets/best.pt",
+            "model: { path: nets/best.pt, type: model, with-folder: true }",
+            0,
+        ),
         ("out/.gitkeep", "out/a out/b", "out: out", 0),
         ("", "exp7/log", "exp7: exp7", 0),
         ("", "run_Jan05_a3f/log", "run: \"run_*\"", 0),
         ("", "20260105-1200/log", "files: \"[0-9]*\"", 0),
-        ("base.pt", "12.pt 9.pt", "model: { path: \"[0-9]*.pt\", type: model }", 0),
+        (
+            "base.pt",
+            "12.pt 9.pt",
+            "model: { path: \"[0-9]*.pt\", type: model, with-folder: true }",
+            0,
+        ),
         ("step1.txt", "step2.txt", "step2: step2.txt", 0),
         ("runs/2025-01/log", "runs/2026-02/log", "runs: \"runs/[0-9]*-[0-9]*\"", 1),
         ("o/2025-01/.hydra/a", "o/2026-02/log", "o: \"o/[0-9]*-[0-9]*\"", 0),
@@ -62,7 +77,7 @@ fn outputs_cover_the_next_runs_files_and_no_code() {
         (
             "m/x.py",
             "m/epoch_1.pt m/epoch_2.pt m/best.pt",
-            "model: { path: m/best.pt, type: model }",
+            "model: { path: m/best.pt, type: model, with-folder: true }",
             0,
         ),
         ("conf.yaml", "conf.yaml a[b]", "a-b: \"a?b?\"", 0),
@@ -70,13 +85,43 @@ fn outputs_cover_the_next_runs_files_and_no_code() {
         (
             "",
             "m.pkl a,b.json x.log",
-            "model: { path: \"{a?b.json,m.pkl}*\", type: model }|x: x.log",
+            "model: { path: \"{a?b.json,m.pkl}*\", type: model, with-folder: true }|x: x.log",
             0,
         ),
-        ("m.pkl", "m.pkl s.pkl", "model: { path: \"{m.pkl,s.pkl}*\", type: model }", 0),
-        ("m.pkl m.pkl.md", "m.pkl s.pkl", "model: { path: \"{m.pkl,s.pkl}\", type: model }", 0),
-        ("a/x.py", "a/m.pkl a/v.txt", "model: { path: \"a/{m.pkl,v.txt}*\", type: model }", 0),
+        (
+            "m.pkl",
+            "m.pkl s.pkl",
+            "model: { path: \"{m.pkl,s.pkl}*\", type: model, with-folder: true }",
+            0,
+        ),
+        (
+            "m.pkl m.pkl.md",
+            "m.pkl s.pkl",
+            "model: { path: \"{m.pkl,s.pkl}\", type: model, with-folder: true }",
+            0,
+        ),
+        (
+            "a/x.py",
+            "a/m.pkl a/v.txt",
+            "model: { path: \"a/{m.pkl,v.txt}*\", type: model, with-folder: true }",
+            0,
+        ),
         ("a/m.pkl a/s.pkl", "a/m.pkl a/s.pkl", "model: { path: a, type: model }", 0),
+        (
+            "m/net.py m/words.txt",
+            "m/w.pt m/tokens/a.json m/data/1.png",
+            "model: { path: \"m/{tokens,w.pt}*\", exclude: [\"/data\"], type: model, with-folder: true }",
+            0,
+        ),
+        ("raw/pets.zip", "raw/pets/1.png out/m.pt", "model: { path: out, type: model }", 0),
+        ("", "m/a.pkl m/data/b.pth", "model: { path: m, type: model }", 0),
+        (
+            "",
+            "m.pt mlflow.db mlruns/0/m.pkl",
+            "mlflow: mlflow.db|mlruns: { path: mlruns, type: model }|\
+             model: { path: m.pt, type: model, with-folder: true }",
+            0,
+        ),
         ("", "a/m.pt b/m.pt", "a: { path: a, type: model }|b: { path: b, type: model }", 0),
     ] {
         let (pipeline, ..) = generate(&observed(code, written));

@@ -1,5 +1,7 @@
 //! `runyard datasets add`: makes the next version of a dataset.
 
+use std::path::Path;
+
 use runyard_blobs::PublishedTree;
 use runyard_client::{Client, CommandContext};
 use runyard_errors::{CliError, Result};
@@ -13,7 +15,7 @@ use crate::commands::data::added::{AddedVersion, ChangeCounts, StoredVersion};
 use crate::commands::data::source::{DataSource, SelectionArgs};
 
 /// Arguments of `runyard datasets add`.
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Default, clap::Args)]
 pub(super) struct AddArgs {
     /// Dataset name
     name: String,
@@ -37,6 +39,8 @@ pub(super) struct AddArgs {
     allow_placeholders: bool,
     #[command(flatten)]
     selection: SelectionArgs,
+    #[arg(skip)]
+    is_quiet: bool,
 }
 
 impl AddArgs {
@@ -66,9 +70,15 @@ impl AddArgs {
     }
 }
 
+/// Makes the files at `path` the next version of the dataset `name`, and prints nothing to stdout.
+pub(crate) async fn add_quietly(env: &CommandContext, name: &str, path: &Path) -> Result<()> {
+    let (name, path) = (name.to_owned(), Some(path.display().to_string()));
+    run(AddArgs { name, path, is_quiet: true, ..AddArgs::default() }, env).await
+}
+
 pub(super) async fn run(args: AddArgs, env: &CommandContext) -> Result<()> {
     args.check_combination()?;
-    let is_edit = args.is_edit();
+    let (is_edit, is_quiet) = (args.is_edit(), args.is_quiet);
     let AddArgs { name, path, message, in_place, remove, allow_placeholders, selection, .. } = args;
     let source = path.as_deref().map(|path| DataSource::parse(path, in_place, selection));
     let source = source.transpose()?;
@@ -124,14 +134,17 @@ pub(super) async fn run(args: AddArgs, env: &CommandContext) -> Result<()> {
             (response, Some(upload))
         }
     };
+    if is_quiet {
+        return Ok(());
+    }
     report(&client, env, &name, response, upload.as_ref(), is_edit).await
 }
 
 /// Returns a warning if `path` is a partition's directory, such as `country=DE`. Its name would not
 /// be part of the appended paths, where loaders read it as a column.
 fn lost_partition_warning(path: &str) -> Option<String> {
-    let name = std::path::Path::new(path).file_name()?.to_str()?;
-    let is_directory = std::path::Path::new(path).is_dir() || path.ends_with('/');
+    let name = Path::new(path).file_name()?.to_str()?;
+    let is_directory = Path::new(path).is_dir() || path.ends_with('/');
     (is_directory && name.contains('=')).then(|| {
         escape_controls(&format!(
             "warning: the files of `{name}` go to the top of the version, without that partition; to \

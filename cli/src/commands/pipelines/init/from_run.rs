@@ -80,6 +80,7 @@ pub(super) async fn observe(env: &CommandContext, text: &str) -> Result<Observat
     if let Some(task) =
         run.stages.iter().filter(|it| it.name == "main").find_map(|it| it.tasks.first())
     {
+        observed.reads = task.reads.as_ref().map(Into::into).unwrap_or_default();
         observed.metrics.extend(task.metrics.clone());
         add_file_outputs(&client, task, &mut observed).await?;
         if let Some(reason) = add_files(&client, &run, task, &mut observed, &mut written).await? {

@@ -6,8 +6,8 @@ use runyard_pipeline::{
 };
 
 use super::*;
-use crate::GateMetric;
 use crate::repository::RepositoryFiles;
+use crate::{EVALUATION_SCRIPT_NAME, GateMetric};
 
 const SERVER: &str = "python serve.py --port $PORT";
 
@@ -260,21 +260,49 @@ fn folders_that_the_training_wrote_are_outputs_and_a_dataset_is_an_input() {
 }
 
 #[test]
-fn test_data_that_the_run_lacked_does_not_make_it_train_again() {
-    for (code, is_excluded) in [("train.py", true), ("train.py test.csv", false)] {
-        let (generated, _) = compose(
-            &observed(code, "m.pt"),
-            &options(Some(SERVER), "test.csv", ""),
-            &Repository::default(),
-            "net",
-        )
-        .expect("fits");
-        assert_eq!(
-            generated.text.contains("runyard_eval.py, test.csv, m.pt"),
-            is_excluded,
-            "{}",
-            generated.text
-        );
+fn training_keeps_the_archive_from_which_it_unpacks_the_test() {
+    let run = observed("data/all.zip", "data/train/1.png data/val/1.png out/m.pt");
+    let (generated, pipeline) = release(&run, &options(Some(SERVER), "data", "")).expect("fits");
+    let outputs = &pipeline.stages[0].outputs;
+    assert_eq!((outputs["test"].path.as_str(), outputs.len()), ("data/{train}", 2));
+    assert!(outputs["test"].takes_folder && generated.gaps.len() == 1, "{:?}", generated.gaps);
+}
+
+#[test]
+fn host_data_and_hub_models_become_inputs() {
+    let mut run = observed("test.csv", "out/adapter.safetensors");
+    let (fingerprint, commit) = (runyard_types::Digest::of(b"x"), "a".repeat(40));
+    run.reads.host = [("/data/a.csv".into(), Some(fingerprint)), ("/data/log".into(), None)].into();
+    run.reads.hub_models.insert("google/t5".into(), commit.clone());
+
+    let (_, pipeline) = release(&run, &options(Some(SERVER), "test.csv", "")).expect("fits");
+    let sources = |stage: &str| {
+        let inputs = pipeline.stage(stage).expect("exists").inputs.values();
+        Vec::from_iter(inputs.map(|input| input.source.to_string()))
+    };
+    let base = format!("hf://google/t5@{commit}");
+    assert_eq!(sources("train"), ["mount:/data/a.csv", base.as_str()]);
+    assert_eq!(sources("serve"), [base]);
+}
+
+#[test]
+fn datasets_of_ignored_data_keep_the_triggers_on() {
+    let run = observed("data/train/1.png data/val/1.png", "out/m.pt");
+    let files = RepositoryFiles::from_paths(run.code_files.iter().map(String::as_str));
+    let repository = Repository { files, git_ignored: strings("data/"), ..Default::default() };
+    let mut options = options(Some(SERVER), "data/val", "");
+    let text =
+        |options: &ReleaseOptions| compose(&run, options, &repository, "net").expect("fits").0.text;
+    assert!(text(&options).contains("# triggers:"));
+
+    options.datasets = propose_datasets(&run, &options, &repository, "net");
+    let text = text(&options);
+    for line in [
+        "\ntriggers:",
+        "inputs: { train: { from: \"dataset://net-data-train\", at: data/train } }",
+        "test: { from: \"dataset://net-data-val\", at: data/val }",
+    ] {
+        assert!(text.contains(line), "{line}: {text}");
     }
 }
 
@@ -326,18 +354,6 @@ fn three_remarks_are_printed_and_the_file_has_the_others() {
 
     let (printed, unprinted) = generated.printed_remarks();
     assert!(printed.len() == 3 && printed[0].starts_with("train: training writes `scores.txt`"));
-    assert_eq!((unprinted, generated.text.matches("\n# Note: ").count()), (3, 3));
-    assert!(generated.text.contains("# Note: an edit of code that"), "{}", generated.text);
+    assert_eq!((unprinted, generated.text.matches("\n# Note: ").count()), (2, 2));
     assert!(generated.gaps.iter().all(|gap| !gap.is_blocking));
-}
-
-#[test]
-fn note_on_retraining_follows_those_on_the_test_and_needs_a_test() {
-    let run = observed("test.csv", "m.pkl");
-    let mut options = options(Some(SERVER), "test.csv", "");
-    options.test_data.as_mut().expect("is set").notes = strings("examples classes");
-    let notes = release(&run, &options).expect("fits").0.notes;
-    assert_eq!(notes[1..4], ["examples", "classes", RETRAINING_NOTE]);
-
-    assert!(generate(&run).0.notes.iter().all(|note| note != RETRAINING_NOTE));
 }
