@@ -96,8 +96,6 @@ pub(crate) async fn publish(
     worker: &Arc<WorkerHandle>,
     was_stop_requested: bool,
 ) {
-    reads::after_exit(ctx, worker).await;
-
     // A worker that is stopped without time for a checkpoint was cancelled. Its devices do not wait
     // for its final checkpoints, which are saved with its kept files.
     let is_cancelled = was_stop_requested && worker.checkpoint_grace_ms() == 0;
@@ -109,8 +107,7 @@ pub(crate) async fn publish(
     }
 
     let has_unopened_model = model_opens::is_unopened(worker).await;
-    let reads = reads::to_wire(worker);
-    let mut report = WorkerReport { has_unopened_model, reads, ..WorkerReport::default() };
+    let mut report = WorkerReport { has_unopened_model, ..WorkerReport::default() };
     let outcome = match collect_result(ctx, worker, was_stop_requested, &mut report).await {
         Ok(()) => Outcome::Succeeded,
         Err(fault) => {
@@ -124,6 +121,8 @@ pub(crate) async fn publish(
             node_faults::explain(ctx, worker, fault).await.outcome()
         }
     };
+    reads::after_exit(ctx, worker).await;
+    report.reads = reads::to_wire(worker);
     if let Some(checkpoint_warning) = checkpoint_warning {
         add_warning(&mut report, checkpoint_warning);
     }
