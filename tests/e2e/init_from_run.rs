@@ -67,6 +67,12 @@ fn three_commands_give_a_judged_deployment() {
     let url = format!("http://{gateway}/toy/predict");
     let answer = Command::new("python3").args(["-c", ask, &url]).output().expect("python3 starts");
     assert_eq!(CliOutput::new(url, answer).exits(0).stdout.trim(), r#"{"large": true}"#);
+
+    // The server has not opened the test, so a corrected label makes no revision.
+    write_files(&code, &[("test.csv", &test_data.replace("\n24,0\n", "\n24,1\n"))]);
+    user.cli(&["run"]).exits(0);
+    let deployment = user.cli(&["deploy", "get", "toy", "-o", "json"]).exits(0).json();
+    assert_eq!(deployment["revisions"].as_array().map(Vec::len), Some(1), "{deployment}");
 }
 
 #[test]
