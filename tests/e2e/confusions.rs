@@ -6,35 +6,6 @@ use runyard_harness::{Cluster, skip_without, wait_for, write_files};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const OVER: Duration = Duration::from_secs(60);
-const NOTICE: &str = "new files are not kept: ";
-
-const UNKEPT: &str = r#"version: 3
-name: t
-defaults: { resources: { cpu: 0.1 } }
-stages:
-  grid:
-    matrix: { axes: { n: [1, 22, 333] }, max-parallel: 1 }
-    run: echo "$RUNYARD_MATRIX_N" > model.pt; echo x > a.tmp
-    # OUTPUTS
-"#;
-
-#[test]
-fn unkept_files_are_named_once_and_the_suggested_line_keeps_them() {
-    let cluster = Cluster::shared(BINARY);
-    let folder = cluster.folder("code");
-    write_files(&folder, &[("runyard.yaml", UNKEPT), (".runyardscratch", "*.tmp\n")]);
-    let said = cluster.cli(&folder, &["run"]).exits(0).stderr;
-    assert!(said.matches(NOTICE).count() == 1 && !said.contains("a.tmp"), "{said}");
-    let shown = cluster.cli(&folder, &["describe", "t-1"]).exits(0).stdout;
-    assert_eq!(shown.matches(NOTICE).count(), 1, "{shown}");
-
-    let line = said.split('`').find(|span| span.starts_with("outputs: ")).expect("a line");
-    write_files(&folder, &[("runyard.yaml", &UNKEPT.replace("# OUTPUTS", line))]);
-    let said = cluster.cli(&folder, &["run"]).exits(0).stderr;
-    assert!(!said.contains(NOTICE), "{said}");
-    let task = &cluster.wait_over("t-2", OVER)["stages"][0]["tasks"][0];
-    assert_eq!(task["outputs"][0]["name"], "model", "{task}");
-}
 
 #[test]
 fn lineage_of_a_shared_name_is_ambiguous_only_if_both_have_the_version() {

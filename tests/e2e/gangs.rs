@@ -68,6 +68,30 @@ fn gang_outputs_are_merged_and_conflicting_file_is_reported() {
     assert!(reason.contains("output shards: workers 0 and 1 both wrote `same`"), "{over}");
 }
 
+const SHARDED: &str = r#"version: 3
+name: sharded
+stages:
+  train:
+    nodes: 2
+    run: mkdir out; echo "$NODE_RANK" | tee "out/shard-$NODE_RANK" > out/index; echo same > out/config
+    outputs: { model: out }
+"#;
+
+#[test]
+fn gang_output_has_every_nodes_files_and_keeps_differing_copies() {
+    let cluster = Cluster::builder(BINARY).start();
+    let folder = cluster.folder("sharded");
+    write_files(&folder, &[("runyard.yaml", SHARDED)]);
+    let over = run(&cluster, &folder);
+    let warning = over["stages"][0]["tasks"][0]["warning"].as_str().unwrap_or_default();
+    assert!(warning.contains("different copies of `index`:"), "{over}");
+
+    cluster.cli(&folder, &["artifacts", "get", "sharded-1", "--into", "got"]).exits(0);
+    let files = ["model/shard-0", "model/shard-1", "model/index", "_model.copies/rank-1/index"]
+        .map(|path| fs_err::read_to_string(folder.join("got/train").join(path)).expect("a file"));
+    assert_eq!(files.concat(), "0\n1\n0\n1\n");
+}
+
 /// A fake `check_torchrun_stage` that implements these flags and rejects all others.
 const TORCHRUN: &str = r#"#!/bin/sh
 while :; do

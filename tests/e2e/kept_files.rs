@@ -79,27 +79,34 @@ stages:
   empty: { run: mkdir out; echo b > model.pt, outputs: { model: out } }
   stamp: { run: "echo c > model.pt; git rev-parse HEAD || { seq 20; exit 1; }", outputs: { model: out } }
   test: { run: echo d > model.pt }
+  train: { run: "mkdir out; echo w > out/w; echo f > model.pt; echo x > epoch_1.pt", outputs: { model: out } }
 "#;
 
 #[test]
-fn stage_that_lacks_an_output_keeps_what_it_wrote_and_why_explains_it() {
+fn stage_keeps_its_undeclared_files_and_why_explains_them() {
     let cluster = Cluster::shared(BINARY);
     let folder = cluster.folder("code");
     write_files(&folder, &[("runyard.yaml", MISPLACED)]);
     cluster.cli(&folder, &["run"]).exits(1);
     let ad_hoc = ["run", "--name", "u", "--", "sh", "-c", "echo e > model.pt"];
     let said = cluster.cli(&folder, &ad_hoc).exits(0).stderr;
-    assert!(said.contains("runyard artifacts get u-1 --partial"), "{said}");
+    assert!(said.contains("runyard artifacts ls u-1") && !said.contains("warning: u-1"), "{said}");
 
-    for run in ["t-1", "u-1"] {
-        cluster.cli(&folder, &["artifacts", "get", run, "--partial"]).exits(0);
+    // In the second run, `train` is cached.
+    cluster.cli(&folder, &["run"]).exits(1);
+    for args in [&["t-1"][..], &["t-1", "--partial"], &["t-2/train"], &["u-1"]] {
+        cluster.cli(&folder, &[&["artifacts", "get"][..], args].concat()).exits(0);
     }
-    let models = ["t-1/missing", "t-1/empty", "u-1/main"]
-        .map(|task| read(&folder, &format!("{task}/_undeclared.partial/model.pt")));
-    assert_eq!(models.concat(), "a\nb\ne\n");
-    assert!(["test", "stamp"].iter().all(|it| !folder.join("artifacts/t-1").join(it).exists()));
+    assert_eq!(read(&folder, "t-1/missing/_undeclared.partial/model.pt"), "a\n");
+    let models = ["t-1/empty", "t-1/test", "u-1/main", "t-1/train", "t-2/train"]
+        .map(|task| read(&folder, &format!("{task}/_undeclared/model.pt")));
+    assert_eq!(models.concat(), "b\nd\ne\nf\nf\n");
+    let left_out = ["stamp", "train/_undeclared/epoch_1.pt"];
+    assert!(left_out.iter().all(|it| !folder.join("artifacts/t-1").join(it).exists()));
 
-    for (task, advice) in [("t-1/missing", "--partial"), ("t-1/stamp", "git.commit")] {
+    for (task, advice) in
+        [("t-1/missing", "--partial"), ("t-1/stamp", "git.commit"), ("t-1/train", "`epoch_1.pt`")]
+    {
         let why = cluster.cli(&folder, &["why", task]).exits(0).stdout;
         assert!(why.contains(advice), "{why}");
     }

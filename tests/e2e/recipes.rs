@@ -132,10 +132,7 @@ fn existing_script_gates_a_model_and_the_export_holds_every_file() {
     assert_eq!(exported("runs/churn-2/outputs/train/model/threshold"), "15");
     assert!(exported("runs/churn-2/log.txt").contains("trained"));
     assert!(exported("runs/repository-1/run.json").contains("failed"));
-    assert_eq!(
-        exported("runs/repository-2/outputs/main/_undeclared.partial/models/weights.pt"),
-        "9\n"
-    );
+    assert_eq!(exported("runs/repository-2/outputs/main/_undeclared/models/weights.pt"), "9\n");
     assert!(exported("releases/churn.json").contains("churn-1"));
 }
 

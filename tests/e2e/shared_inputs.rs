@@ -111,10 +111,10 @@ fn finish(cluster: &Cluster, run: &str, trials: usize) {
     cluster.hold().release();
     let over = cluster.wait_over(run, OVER);
     assert_eq!(over["state"], "succeeded", "{}", cluster.cli(cluster.root(), &["logs", run]));
-    assert_eq!(over.to_string().matches("not kept: `left.bin` (2 B). ").count(), 1, "{over}");
 
     cluster.cli(cluster.root(), &["artifacts", "get", run, "--into", "got"]).exits(0);
     let files = files_below(&cluster.root().join("got"));
+    assert!(files.iter().any(|path| path.ends_with("_undeclared/left.bin")), "{files:?}");
     for name in FILES.into_iter().filter(|name| *name != "deleted") {
         let mut expected = fs_err::read(cluster.root().join("rows").join(name)).expect("read");
         expected.extend((name == "appended").then_some(b'x'));

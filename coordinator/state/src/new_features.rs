@@ -5,7 +5,8 @@
 mod reviewed_fields;
 
 use runyard_pipeline_model::{
-    DataCheck, Deploy, Experiments, Input, Pipeline, PythonSource, Source, Stage, StageKind,
+    Collect, DataCheck, Deploy, Experiments, Input, Pipeline, PythonSource, Source, Stage,
+    StageKind,
 };
 use runyard_types::{Launch, Protocol};
 
@@ -140,7 +141,7 @@ pub(crate) fn v9_feature(pipeline: &Pipeline) -> Option<&'static str> {
         return Some("`with-folder`");
     }
     let mut outputs = pipeline.definitions().flat_map(|it| it.outputs.values());
-    if outputs.any(|it| it.from == runyard_pipeline_model::Collect::Merged) {
+    if outputs.any(|it| it.from == Collect::Merged) {
         return Some("a gang's output without `from`");
     }
     if pipeline.stages.iter().any(|it| it.needs_single_run) {

@@ -250,6 +250,8 @@ pub(crate) const V8: u32 = 8;
 /// * A task with checkpoints is neither retried nor requeued after it has misread an input.
 /// * A task's result records what it has read, which a retry keeps.
 /// * Messages name `runyard approve` for a gate and for a step of a run's rollout; see `wording.rs`.
+/// * A successful worker's undeclared files are kept as long as outputs.
+/// * A gang's output can be merged from all workers, the first of which wins equal paths.
 pub(crate) const V9: u32 = 9;
 
 /// The state version to which a leader raises an older state before it serves or runs controllers.

@@ -34,6 +34,11 @@ impl Command {
             Self::DecideGate(gate) if gate.basis.iter().any(|it| !it.setups.is_empty()) => V9,
             Self::Deploy(deploy) if !deploy.questions.is_empty() => V9,
             Self::SubmitRun(run) if v9_run_feature(run).is_some() => V9,
+            Self::KeepFiles(KeepFiles { step: KeepStep::Stored(files), .. })
+                if files.iter().any(|it| it.kind == KeptKind::Undeclared) =>
+            {
+                V9
+            }
             Self::FinishAttempt(finish) if finish.result.reads.is_some() => V9,
             Self::SubmitRun(run) if v8_feature(&run.pipeline).is_some() => V8,
             Self::FinishAttempt(finish) if finish.result.has_unopened_model => V8,
@@ -650,6 +655,11 @@ impl State {
 
     /// Returns whether a task's result can have `reads`.
     pub fn version_records_reads(&self) -> bool {
+        self.version >= V9
+    }
+
+    /// Returns whether there are `KeptKind::Undeclared` and `Collect::Merged`.
+    pub fn version_keeps_all_writes(&self) -> bool {
         self.version >= V9
     }
 

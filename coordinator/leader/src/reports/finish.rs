@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use runyard_blobs::StoreError;
 use runyard_proto::agent::{Phase, WorkerReport};
-use runyard_proto::unkept_notice;
 use runyard_state::entity::{
     Attempt, ResolvedInput, ResolvedSource, TaskResult, Worker, WorkerPhase,
 };
@@ -97,8 +96,8 @@ pub(super) fn finish(
         };
     }
     if outcome == Outcome::Succeeded {
-        match collect_outputs(ctx, state, &key.attempt.task, outputs_by_rank) {
-            Ok(outputs) => result.outputs = outputs,
+        match collect_outputs(ctx, state, &key.attempt.task, outputs_by_rank, &mut result) {
+            Ok(()) => {}
             Err(CollectOutputsError::EndsAttempt(end)) => outcome = end,
             // The attempt was cancelled, so its outputs are not needed and its devices should be
             // released.
@@ -212,10 +211,6 @@ fn merge_results(reports: &[WorkerReport]) -> Result<(TaskResult, WorkerOutputs)
         // No other warning matters more than that the result may be wrong.
         if merged.warning.is_empty() || report.has_misread_inputs {
             merged.warning = part.warning;
-        } else if !part.warning.is_empty()
-            && unkept_notice::remove(&merged.warning).is_some_and(|others| others.is_empty())
-        {
-            merged.warning = format!("{}; {}", part.warning, merged.warning);
         }
         merged.unverified_mounts.extend(part.unverified_mounts);
         merged.rungs = merged.rungs.take().or(part.rungs);

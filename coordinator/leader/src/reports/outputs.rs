@@ -8,8 +8,7 @@ use runyard_blobs::{RelPath, StoreError};
 use runyard_pipeline::{Collect, StageKind};
 use runyard_state::State;
 use runyard_state::entity::{OutputRoot, TaskResult};
-use runyard_text::escape_invisible;
-use runyard_types::{Cause, Digest, Outcome, ProjectName, TaskKey};
+use runyard_types::{Cause, Digest, Outcome, ProjectName, TaskKey, escape_invisible};
 
 use crate::context::LeaderContext;
 

@@ -32,7 +32,6 @@ mod shell;
 pub(super) mod submission_limits;
 pub(crate) mod submit;
 mod test_files;
-mod unkept_files;
 pub(super) mod unsent_predictions;
 mod view;
 mod why;

@@ -398,6 +398,7 @@ fn trees_merge_unless_their_paths_conflict() {
 
     // Conflicts: the same file twice, a file in place of a directory, and a directory in place of a
     // file.
+    let original = first;
     for (name, told) in [("config", "config"), ("shards", "shards"), ("config/own", "config")] {
         let third = tree(3, &[name], &[]);
         let error = store.merge_trees(&project(), &[second, first, third]).expect_err(name);
@@ -407,6 +408,14 @@ fn trees_merge_unless_their_paths_conflict() {
         // The error names the first tree that has the path.
         let earlier = usize::from(told == "config");
         assert_eq!((path.as_str(), *first, *second), (told, earlier, 2));
+
+        // An overlay keeps the later copy aside, and an equal copy only once.
+        let roots =
+            [("a", original), ("b", third), ("c", original)].map(|(n, it)| (n.to_owned(), it));
+        let overlay = store.overlay_trees(&project(), &roots).expect("merges");
+        let hidden = store.tree(&project(), overlay.hidden.tree).expect("reads");
+        assert_eq!((overlay.union.tree, overlay.union.files, hidden.files.len()), (original, 2, 1));
+        assert_eq!(hidden.files[0].path.as_str(), format!("b/{name}"));
     }
 }
 

@@ -3,13 +3,14 @@
 use runyard_proto::unkept_notice::UNDECLARED_FILES;
 use runyard_proto::v1;
 use runyard_state::State;
-use runyard_state::entity::{Attempt, RetainedData, Task};
+use runyard_state::entity::{Attempt, KeptKind, RetainedData, Task};
 use runyard_types::AttemptKey;
 
 /// The kind of a model from MLflow's `log_model`. It expires with its task's outputs.
 pub(super) const LOGGED_MODEL: &str = "logged_model";
 
-/// Returns the task's logged models, kept files and complete checkpoints, the newest first.
+/// Returns the task's logged models, kept files and complete checkpoints, the newest first. A cached task
+/// has the undeclared files of the attempt that made its result, until that is archived.
 pub(super) fn kept_files(state: &State, task: &Task) -> Vec<v1::KeptFiles> {
     let project = &task.key.project;
     let Some(run) = task.key.run().and_then(|run| state.run(project, run)) else {
@@ -67,11 +68,22 @@ pub(super) fn kept_files(state: &State, task: &Task) -> Vec<v1::KeptFiles> {
             }));
         }
     }
+
+    if let Some(maker) = maker_of(state, task) {
+        let made = kept_files(state, maker).into_iter();
+        views.extend(made.filter(|kept| kept.kind == KeptKind::Undeclared.as_str()));
+    }
     views
+}
+
+fn maker_of<'a>(state: &'a State, task: &Task) -> Option<&'a Task> {
+    let (maker, _) = state.attempt(&task.producing_attempt()?)?;
+    (!maker.cached).then_some(maker)
 }
 
 /// Returns whether a node may still add to the task's kept files.
 pub(super) fn is_uploading(state: &State, task: &Task) -> bool {
+    let task = maker_of(state, task).unwrap_or(task);
     task.attempts.iter().any(|attempt| state.is_uploading_kept(&task.key, attempt))
 }
 
@@ -93,8 +105,9 @@ pub(super) fn describe_undeclared(state: &State, task: &Task) -> Option<String> 
         None if kept.root.is_empty() => format!("{SUBJECT} are not kept: {}", kept.note),
         None => {
             let separator = if kept.note.is_empty() { "" } else { "; " };
+            let flag = if kept.kind == KeptKind::Partial.as_str() { " --partial" } else { "" };
             format!(
-                "`runyard artifacts get {run} --partial` downloads {SUBJECT}{separator}{}",
+                "`runyard artifacts get {run}{flag}` downloads {SUBJECT}{separator}{}",
                 kept.note
             )
         }

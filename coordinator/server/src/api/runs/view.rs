@@ -93,7 +93,12 @@ pub(crate) fn run(state: &State, soft_state: &LeaderSoftState, run: &Run) -> v1:
         }
     }
 
-    view.stages.iter_mut().for_each(super::unkept_files::keep_first_notice);
+    // A cached task wrote nothing.
+    for task in view.stages.iter_mut().flat_map(|it| &mut it.tasks).filter(|it| it.cached) {
+        if let Some(others) = runyard_proto::unkept_notice::remove(&task.warning) {
+            task.warning = others;
+        }
+    }
     warn_of_held_gpus(&mut view, state, run);
     add_usage_and_cost(&mut view, state, run);
     super::resume::add_to_view(&mut view, state, run);
