@@ -15,8 +15,9 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 
-def mirror(workspace: str, copy: str) -> None:
-    """Copies the workspace, since a backend writes into it. Links what is too large to be code."""
+def mirror(workspace: str, copy: str) -> "dict[str, str]":
+    """Mirrors the workspace with links. Returns those that are small enough to be code, with their sources."""
+    links: dict[str, str] = {}
     pending, entries_left = [(workspace, copy)], 5000
     for source, target in pending:
         is_link = os.path.islink(source)
@@ -27,10 +28,35 @@ def mirror(workspace: str, copy: str) -> None:
                 os.mkdir(target)
                 pending += [(os.path.join(source, it), os.path.join(target, it)) for it in names]
                 continue
-        elif is_link or os.path.getsize(source) <= 1 << 16 and os.access(source, os.R_OK):
+        elif is_link or os.path.basename(source) == "setup.py":
             shutil.copy(source, target, follow_symlinks=False)
             continue
+        elif os.path.getsize(source) <= 1 << 16 and os.access(source, os.R_OK):
+            links[target] = source
         os.symlink(source, target)
+    return links
+
+
+def copy_on_write(links: "dict[str, str]", is_lazy: bool) -> None:
+    """Replaces `links` by copies before a backend can write to them. A copied file counts as read by the stage."""
+
+    def copy(targets: "list[str]") -> None:
+        for target, source in [(it, links.pop(it)) for it in targets if it in links]:
+            if os.path.islink(target):
+                os.unlink(target)
+                shutil.copy(source, target)
+
+    def audit(event: str, args: Any) -> None:
+        if event == "open" and not isinstance(args[0], int) and args[2] & (os.O_WRONLY | os.O_RDWR):
+            folder, name = os.path.split(os.fsdecode(args[0]))
+            copy([os.path.join(os.path.realpath(folder), name)])
+        elif event in ("subprocess.Popen", "os.system", "os.posix_spawn"):
+            copy(list(links))
+
+    if is_lazy and hasattr(sys, "addaudithook"):
+        sys.addaudithook(audit)
+    else:
+        copy(list(links))
 
 
 def observe_source_dirs(found: "list[str]") -> None:
@@ -64,7 +90,8 @@ def dependencies(metadata: Message, extras: "list[str]") -> "list[str]":
 
 
 def ask(request: "dict[str, Any]", scratch: str) -> "dict[str, object]":
-    mirror(request["root"], scratch + "/code")
+    # Other backends refuse a file that resolves to a path outside the project.
+    copy_on_write(mirror(request["root"], scratch + "/code"), request["backend"].startswith("setuptools"))
     os.chdir(os.path.join(scratch, "code", request["folder"]))
     # A snapshot has no git history to take a version from.
     os.environ.update(GIT_CEILING_DIRECTORIES=scratch, SETUPTOOLS_SCM_PRETEND_VERSION="0", PBR_VERSION="0")
