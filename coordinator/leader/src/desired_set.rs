@@ -300,6 +300,7 @@ fn stage_spec(
             path: output.path.clone(),
             kind: output.kind.clone(),
             exclude: output.exclude.clone(),
+            takes_folder: output.takes_folder,
         })
         .collect();
     if !is_rank_zero {

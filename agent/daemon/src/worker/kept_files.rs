@@ -17,7 +17,7 @@ mod wandb_runs;
 
 pub(super) use baseline::record_baseline;
 pub(super) use undeclared::{
-    has_no_undeclared_files, may_have_undeclared_files, record_start_paths,
+    find_with_folder, has_no_undeclared_files, may_have_undeclared_files, record_start_paths,
 };
 
 use std::sync::Arc;

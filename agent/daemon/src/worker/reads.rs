@@ -1,14 +1,16 @@
 //! Observes what a worker reads, for the stage cache.
 
+mod hub_watch;
 mod snapshot_watch;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use runyard_blobs::TreeListing;
 use runyard_transport::task::blocking;
 use runyard_types::{OpenedFiles, TaskReads};
 
+use self::hub_watch::HubWatch;
 use self::snapshot_watch::SnapshotWatch;
 use super::{WorkerContext, WorkerHandle};
 use crate::open_watch::OpenWatch;
@@ -21,6 +23,8 @@ const WATCHED_FILES_MAX: usize = 20_000;
 pub(super) struct ReadObserver {
     /// Absent for an adopted worker.
     snapshot: Mutex<Option<SnapshotWatch>>,
+    /// Only an ad hoc run has it.
+    hub: Mutex<Option<HubWatch>>,
     /// Set once the worker has ended.
     result: OnceLock<TaskReads>,
 }
@@ -39,6 +43,15 @@ pub(super) fn watch_snapshot(part: &WorkerHandle, code: &TreeListing, work: &Pat
         let limit = WATCHED_FILES_MAX.min(OpenWatch::spare_files() / 2);
         let watch = SnapshotWatch::start(work, files, limit);
         *part.reads.snapshot.lock().unwrap_or_else(PoisonError::into_inner) = watch;
+    }
+}
+
+/// Starts to watch the Hugging Face cache of an ad hoc run, whose stage is `main`. `variable` looks into
+/// the command's environment. Blocks.
+pub(super) fn watch_hub_cache(worker: &WorkerHandle, variable: impl Fn(&str) -> Option<PathBuf>) {
+    if worker.spec().stage == "main" && is_observed(worker) {
+        let watch = HubWatch::start(variable);
+        *worker.reads.hub.lock().unwrap_or_else(PoisonError::into_inner) = watch;
     }
 }
 
@@ -67,8 +80,10 @@ pub(super) async fn after_exit(ctx: &Arc<WorkerContext>, worker: &Arc<WorkerHand
 fn collect(_ctx: &WorkerContext, worker: &WorkerHandle) -> TaskReads {
     let files = opened_files(worker);
     let server_files = worker.server.as_deref().and_then(opened_files);
+    let hub_watch = worker.reads.hub.lock().unwrap_or_else(PoisonError::into_inner).take();
+    let hub_models = hub_watch.map(HubWatch::finish).unwrap_or_default();
     // `files` and `server_files` are exact here. They are folded afterwards.
-    TaskReads { files, server_files, ..TaskReads::default() }.bounded()
+    TaskReads { files, server_files, hub_models, ..TaskReads::default() }.bounded()
 }
 
 /// Ends the watch on the snapshot of `part`. Returns `None` if it had none. Blocks.

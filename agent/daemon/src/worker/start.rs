@@ -209,6 +209,11 @@ fn shim_spec(
     let mlflow = ctx.mlflow.configure(&worker.unique_name, &spec, operator_mlflow_uri(), &mut env);
     // A secret overrides any variable of the same name from the host or from Runyard.
     env.retain(|(name, _)| !spec.secrets.iter().any(|secret| name == secret.as_str()));
+    reads::watch_hub_cache(worker, |name| {
+        let own = env.iter().rfind(|(set, _)| set == name).map(|(_, value)| PathBuf::from(value));
+        let mut in_image = libraries.image_defaults.iter().flat_map(|it| &it.variables);
+        own.or_else(|| in_image.find(|(set, _)| set == name).map(|(_, value)| value.into()))
+    });
 
     let argv = match &prepared.image_config {
         Some(config) if !entrypoint::has_command(&spec) => config.default_command(),

@@ -16,7 +16,12 @@ use runyard_testkit::scaled_timeout;
 use tokio_util::sync::CancellationToken;
 
 fn output(name: &str, path: &str) -> OutputSpec {
-    OutputSpec { name: name.into(), path: path.into(), kind: "model".into(), exclude: Vec::new() }
+    OutputSpec {
+        name: name.into(),
+        path: path.into(),
+        kind: "model".into(),
+        ..OutputSpec::default()
+    }
 }
 
 fn spec(worker: &mut runyard_proto::agent::DesiredWorker) -> &mut WorkerSpec {

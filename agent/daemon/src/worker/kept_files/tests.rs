@@ -57,7 +57,7 @@ fn selected(source: FileSource, bytes: u64, keeps_links: bool) -> (Vec<String>, 
 fn stage(path: &str) -> WorkerSpec {
     let exclude = vec!["*.log".to_owned()];
     let output =
-        OutputSpec { name: "model".into(), path: path.into(), exclude, kind: String::new() };
+        OutputSpec { name: "model".into(), path: path.into(), exclude, ..OutputSpec::default() };
     WorkerSpec { outputs: vec![output], collect_outputs: true, ..WorkerSpec::default() }
 }
 

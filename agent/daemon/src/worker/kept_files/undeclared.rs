@@ -15,8 +15,8 @@ use std::path::{Path, PathBuf};
 
 use runyard_blobs::RelPath;
 use runyard_blobs::files::{ENVIRONMENT_MARKERS, ExcludeFilter, RootDir, TOOL_CACHES};
-use runyard_pipeline::output_path::OutputMatcher;
-use runyard_proto::agent::WorkerSpec;
+use runyard_pipeline::output_path::{OutputMatcher, path_in_folder};
+use runyard_proto::agent::{OutputSpec, WorkerSpec};
 use runyard_proto::unkept_notice::UNDECLARED_FILES;
 use runyard_runtime::workspace::Workspace;
 use runyard_text::{InvalidText, decode_text, numbered_checkpoint};
@@ -29,6 +29,7 @@ use crate::state_dir::AgentPaths;
 use crate::worker::WorkerHandle;
 use crate::worker::file_walk::{ENTRIES_MAX, WalkEntry, walk};
 use crate::worker::input_plan::destination_of;
+use crate::worker::output_files::{self, OutputEntries};
 use crate::worker::snapshot::list_files;
 use crate::worker_layout::{START_PATHS_FILE, WORKSPACE_DIR};
 
@@ -89,6 +90,10 @@ pub(super) fn list(folder: &Path, spec: &WorkerSpec, has_model: bool) -> Option<
         return None;
     }
     let mut source = FileSearch::new(folder, spec).list_newest(UPLOAD_FILES_MAX)?;
+    for output in spec.outputs.iter().filter(|output| output.takes_folder) {
+        let taken = find_with_folder(folder, spec, output).unwrap_or_default().entries;
+        source.files.retain(|(path, _)| taken.binary_search(path).is_err());
+    }
     if has_model {
         remove_numbered_checkpoints(&mut source);
     }
@@ -96,6 +101,36 @@ pub(super) fn list(folder: &Path, spec: &WorkerSpec, has_model: bool) -> Option<
         remove_possible_credentials(&mut source);
     }
     Some(source)
+}
+
+/// Finds the entries of `output`, and if it has any, the files that its `with-folder` adds. Blocks.
+///
+/// # Errors
+/// Returns a reason for the user if some may be missing.
+pub(in crate::worker) fn find_with_folder(
+    folder: &Path,
+    spec: &WorkerSpec,
+    output: &OutputSpec,
+) -> Result<OutputEntries, String> {
+    let search = FileSearch::new(folder, spec);
+    let OutputEntries { base, mut entries } =
+        output_files::find(&search.work, output, &spec.inputs)?;
+    if output.takes_folder && !entries.is_empty() {
+        let filter = ExcludeFilter::new(&output.exclude).map_err(|error| error.to_string())?;
+        let found = search.visit_written(UPLOAD_ENTRIES_MAX, |path, _| {
+            let inner = path_in_folder(base.as_str(), path.as_str());
+            if inner.is_some_and(|inner| !filter.excludes_file(inner)) {
+                entries.push(path.clone());
+            }
+        });
+        if found.is_none_or(|found| found.is_truncated) {
+            return Err("the working directory has too many files for `with-folder`; save to a \
+                        folder without other files, and name that"
+                .into());
+        }
+        entries.sort();
+    }
+    Ok(OutputEntries { base, entries })
 }
 
 fn remove_numbered_checkpoints(source: &mut FileSource) {

@@ -12,7 +12,7 @@ use runyard_transport::task::blocking;
 use super::warnings::add_warning;
 use crate::fault::WorkerFailure;
 use crate::state_dir::AgentPaths;
-use crate::worker::{WorkerContext, WorkerHandle, output_files, result_files};
+use crate::worker::{WorkerContext, WorkerHandle, kept_files, output_files, result_files};
 
 /// The output name under which results files are published.
 const RESULTS: &str = "results";
@@ -80,16 +80,18 @@ async fn upload_output(
     let (spec, work) = (worker.spec(), worker.workspace(&ctx.paths).work_dir());
     let links = LinkPolicy::keep_if(spec.keep_links);
     let options = ScanOptions { links, exclude: output.exclude.clone(), ..ScanOptions::default() };
-    if !output_files::is_pattern(&work, &path) {
+    // A directory has all of its files anyway.
+    let adds_files = output.takes_folder && !work.join(path.as_str()).is_dir();
+    if !adds_files && !output_files::is_pattern(&work, &path) {
         let publish = async move |uploader: Uploader| {
             uploader.with_scan_options(options).publish_dir(&work, &path).await
         };
         return ctx.blobs(worker).retry_until_stored_and_cache(label, publish).await;
     }
 
-    let (work_dir, output) = (work.clone(), output.clone());
+    let (folder, work_dir, output) = (worker.folder(&ctx.paths), work.clone(), output.clone());
     let search = blocking(move || {
-        let found = output_files::find(&work_dir, &output, &spec.inputs);
+        let found = kept_files::find_with_folder(&folder, &spec, &output);
         let is_empty = found.as_ref().is_ok_and(|found| found.entries.is_empty());
         let explain = || output_files::explain_lack_of_matches(&work_dir, &output, &spec.inputs);
         (found, is_empty.then(explain))

@@ -104,7 +104,9 @@ pub(super) fn data_outside_git(
     let uploads = inputs.into_iter().flat_map(Map::values).filter_map(uploaded_path);
     let mut paths = BTreeSet::from_iter(uploads.filter(|it| !repository.snapshot_contains(it)));
     let tests = options.test_data.iter().chain(&options.holdout_data);
-    paths.extend(tests.flat_map(|data| &data.ignored_paths).cloned());
+    let written = Vec::from_iter(test_paths(options).filter(|path| run.wrote_test_data(path)));
+    let is_written = |path: &str| written.contains(&path);
+    paths.extend(tests.flat_map(|it| &it.ignored_paths).filter(|it| !is_written(it)).cloned());
 
     // `.runyardignore` can include what git ignores. Hidden files and caches are no data; only the user's
     // global rules ignore them.
@@ -116,13 +118,16 @@ pub(super) fn data_outside_git(
     }));
     // A test's data is a path of its own, so that the training's data does not contain it.
     let tests = Vec::from_iter(test_paths(options));
-    for file in repository.files.paths().filter(|it| prefixes(it).any(|it| ignored.contains(it))) {
-        let mut own = prefixes(file).skip_while(|it| !ignored.contains(it));
-        let test = tests.iter().copied().find(|test| is_within(file, test));
-        let path = test.or_else(|| own.find(|it| !tests.iter().any(|test| is_within(test, it))));
-        paths.extend(path.map(str::to_owned));
+    let results = BTreeSet::from_iter(run.written_files.iter().map(String::as_str));
+    for file in repository.files.paths().filter(|file| !results.contains(file)) {
+        let mut own = prefixes(file).skip_while(|it| !ignored.contains(it)).peekable();
+        if own.peek().is_some() {
+            let test = tests.iter().copied().find(|it| is_within(file, it) && !is_written(it));
+            let path =
+                test.or_else(|| own.find(|it| !tests.iter().any(|test| is_within(test, it))));
+            paths.extend(path.map(str::to_owned));
+        }
     }
-    paths.retain(|path| !tests.contains(&path.as_str()) || !run.wrote_test_data(path));
     paths
 }
 

@@ -155,3 +155,17 @@ fn numbered_checkpoints_are_only_named_beside_a_model() {
     let note = "left out the numbered checkpoints `epoch_3.pt`, `out/checkpoint-38`";
     assert_eq!(worker.listed(true), ("scaler.pkl".to_owned(), note.to_owned()));
 }
+
+#[test]
+fn output_with_its_folder_takes_only_the_written_files_there() {
+    let exclude = vec!["/data".into()];
+    let model = OutputSpec { takes_folder: true, exclude, ..output("model", "m/weights.pt") };
+    let spec = WorkerSpec { outputs: vec![model.clone()], ..WorkerSpec::default() };
+    let worker = StartedWorker::new(spec, &["m/net.py", "m/words.json", "m/labels.json"]);
+    worker.write(&["m/weights.pt", "m/labels.json", "m/new/a.json", "m/data/1", "log.txt"]);
+
+    let found = find_with_folder(worker.dir.path(), &worker.spec, &model).expect("found");
+    let paths = Vec::from_iter(found.entries.iter().map(RelPath::as_str));
+    assert_eq!(paths, ["m/labels.json", "m/new/a.json", "m/weights.pt"]);
+    assert_eq!(worker.listed(true).0, "log.txt m/data/1");
+}
