@@ -56,7 +56,7 @@ pub(crate) struct Args {
     gpus: u32,
     #[command(flatten)]
     real_gpus: GpuArgs,
-    /// A directory under which `mount:` inputs are allowed; may be repeated
+    /// A directory under which `mount:` inputs are allowed; may be repeated [default: any]
     #[arg(long = "mount", value_name = "DIR")]
     mounts: Vec<PathBuf>,
 }
@@ -192,7 +192,11 @@ fn canonical_mounts(args: &Args) -> Result<Vec<PathBuf>> {
 fn cluster_options(args: &Args, env: &CommandContext) -> Result<ClusterOptions> {
     let binary = super::full_binary()?;
     let has_saved_ports = args.dir.join("ports.json").exists();
-    let mounts = canonical_mounts(args)?;
+    let mut mounts = canonical_mounts(args)?;
+    // The user's stages can read every path anyway.
+    if mounts.is_empty() {
+        mounts.push("/".into());
+    }
 
     let gateway = local_address(args.gateway_port, 7480, has_saved_ports);
     let mut agents = agent_options(args.agents.into(), args.gpus, Some(gateway), &mounts);

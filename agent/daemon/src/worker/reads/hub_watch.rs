@@ -15,12 +15,13 @@ const ENTRIES_MAX: usize = 10_000;
 const MODELS_MAX: usize = 16;
 const MODEL_PREFIX: &str = "models--";
 /// The variables that locate the cache, by precedence, each with the cache's path below its value.
+/// With its final `/`, that path may be a symlink.
 const VARIABLES: [(&str, &str); 5] = [
     ("HF_HUB_CACHE", ""),
     ("HUGGINGFACE_HUB_CACHE", ""),
-    ("HF_HOME", "hub"),
-    ("XDG_CACHE_HOME", "huggingface/hub"),
-    ("HOME", ".cache/huggingface/hub"),
+    ("HF_HOME", "hub/"),
+    ("XDG_CACHE_HOME", "huggingface/hub/"),
+    ("HOME", ".cache/huggingface/hub/"),
 ];
 
 /// A watch on the files of the cached models. Its methods block.
