@@ -2,6 +2,7 @@
 
 mod library_caches;
 mod registry_use;
+mod snapshots;
 
 use std::sync::Arc;
 
@@ -19,6 +20,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::library_caches::reason_to_distrust_data;
 pub use self::registry_use::{RegistryCheck, RegistryVerdict};
+pub use self::snapshots::{SnapshotRoots, recent_snapshots, record_snapshot, result_key};
 
 /// The first version of entries that record what their task did with the model registry.
 const REGISTRY_USE_VERSION: u32 = 2;
@@ -96,13 +98,17 @@ pub fn entries(
         .collect())
 }
 
+/// Returns the entry for `key`, which does not count as using it. Its outputs may have been collected.
+pub fn peek(store: &BlobStore, project: &ProjectName, key: &Digest) -> Option<StageCacheEntry> {
+    // A new leader may not have all entries yet.
+    store.check_caught_up().ok()?;
+    decode("a cached result", &store.get_stage_cache_entry(project, key)?).ok()
+}
+
 /// Returns the cached result for `key`, if all of its outputs are still in the store. To restore
 /// it, the caller must already hold a [guard](BlobStore::guard_against_collection).
 pub fn find(store: &BlobStore, project: &ProjectName, key: &Digest) -> Option<StageCacheEntry> {
-    // A new leader may not have all entries yet.
-    store.check_caught_up().ok()?;
-    let bytes = store.get_stage_cache_entry(project, key)?;
-    let mut entry: StageCacheEntry = decode("a cached result", &bytes).ok()?;
+    let mut entry = peek(store, project, key)?;
     let has_all_outputs =
         entry.result.trees().all(|tree| store.has_tree(project, tree.root).unwrap_or(false));
 
@@ -201,7 +207,7 @@ fn entry_for_attempt(
     if finish.outcome != Outcome::Succeeded || !is_live || !may_cache(state, task) {
         return None;
     }
-    // A fork controls more than its content key covers, such as the files outside `code:`.
+    // A fork controls more than its reads show.
     if is_fork_task(state, &task.key) {
         return None;
     }

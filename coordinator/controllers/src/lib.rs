@@ -24,6 +24,7 @@ mod replay;
 pub mod resolve;
 pub mod storage_roots;
 pub mod sweep;
+mod task_code;
 #[cfg(test)]
 mod testing;
 #[cfg(test)]

@@ -5,31 +5,30 @@ mod built_in;
 mod built_trees;
 mod from_run;
 mod git;
+mod host_data;
 mod images;
+mod lookup;
 mod mounts;
 mod previous_inputs;
 mod selected_files;
 mod shards;
 
-use std::cell::OnceCell;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use runyard_blobs::store::unless_unavailable;
 use runyard_leader::approval_waiver::request_or_waive;
-use runyard_leader::cache_trust::{CacheAccess, cache_access};
-use runyard_leader::content_key::StageCode;
 use runyard_leader::content_key::{self, CacheKeyInputs};
 use runyard_leader::from_run::WantedWork;
 use runyard_leader::model_places::CommittedModels;
 use runyard_leader::private_server::server_input;
-use runyard_leader::release::{mentions_datasets_library, mentions_registry};
 use runyard_leader::requeue::Requeue;
 use runyard_leader::resolve::{ResolveFailure, TaskReadiness, task_readiness, task_variables};
 use runyard_leader::stage_spec;
 use runyard_pipeline::{FanOut, Source, Stage, StageRole};
 use runyard_proto::v1::CodeFile;
 use runyard_requests::grpc_status::{self, proposal_status};
-use runyard_stage_cache::{RegistryCheck, RegistryVerdict};
+use runyard_stage_cache::result_key;
 use runyard_state::entity::{ResolvedInput, ResolvedSource, ResumePoint, Run, Task, TaskState};
 use runyard_state::{Command, Resolution, ResolveTasks, State};
 use runyard_transport::task::blocking;
@@ -40,11 +39,13 @@ use self::built_in::BuiltInResolver;
 use self::built_trees::BuiltTrees;
 use self::git::GitResolver;
 use self::images::ChosenImages;
+use self::lookup::{CacheHit, CacheLookup, StageMemo, WITHOUT_FILES};
 use self::mounts::{FingerprintStatus, MountPolicy};
 use self::previous_inputs::CacheKeyHistory;
 use self::selected_files::SelectedFiles;
 use crate::context::ControllerContext;
 use crate::deploy::read_warm_up_file;
+use crate::task_code::TaskCode;
 
 /// Maximum number of tasks resolved per log entry.
 const BATCH_TASKS_MAX: usize = 256;
@@ -127,14 +128,11 @@ pub fn dry_run(
 
     for (project, name, stage_name) in stages {
         let Some(stage) = run.pipeline.stage(stage_name.as_str()) else { continue };
-        let mut code = StageCode::default();
-        let (registry_mention, datasets_mention) = (OnceCell::new(), OnceCell::new());
+        let mut memo = StageMemo::default();
         let waiting = state.stage_tasks(project, name, stage_name);
         for task in waiting.filter(|task| task.state == TaskState::Waiting) {
             let resolvers = ResolveContext {
-                code: &mut code,
-                registry_mention: &registry_mention,
-                datasets_mention: &datasets_mention,
+                memo: &mut memo,
                 history: &mut history,
                 git: &mut git,
                 built_in: &mut built_in,
@@ -190,8 +188,7 @@ fn resolutions(
             continue;
         }
 
-        let mut code = StageCode::default();
-        let (registry_mention, datasets_mention) = (OnceCell::new(), OnceCell::new());
+        let mut memo = StageMemo::default();
         for task in state
             .stage_tasks(project, name, stage_name)
             .filter(|task| task.state == TaskState::Waiting)
@@ -201,9 +198,7 @@ fn resolutions(
             };
 
             let resolvers = ResolveContext {
-                code: &mut code,
-                registry_mention: &registry_mention,
-                datasets_mention: &datasets_mention,
+                memo: &mut memo,
                 history,
                 git: &mut git,
                 built_in: &mut built_in,
@@ -273,11 +268,7 @@ type WaitingTask<'a> = (&'a State, &'a Run, &'a Stage, &'a Task);
 
 /// The inputs to a resolution that are not in the replicated state.
 struct ResolveContext<'a, 'f> {
-    code: &'a mut StageCode,
-    /// Whether the stage's text mentions the model registry, once a task has searched it.
-    registry_mention: &'a OnceCell<bool>,
-    /// Whether it mentions Hugging Face's `datasets` library.
-    datasets_mention: &'a OnceCell<bool>,
+    memo: &'a mut StageMemo,
     history: &'a mut CacheKeyHistory,
     git: &'a mut GitResolver<'f>,
     built_in: &'a mut BuiltInResolver,
@@ -330,10 +321,8 @@ fn decide_from(
     resolvers: &mut ResolveContext<'_, '_>,
 ) -> Result<ResolveDecision, ResolveFailure> {
     let mounts = resolvers.mounts;
-    let registry_mention = resolvers.registry_mention;
-    let datasets_mention = resolvers.datasets_mention;
     let ResolveContext {
-        code, history, git, built_in, selected, trees, images, planned_files, ..
+        memo, history, git, built_in, selected, trees, images, planned_files, ..
     } = resolvers;
     if let Some(preparation) = &stage.preparation {
         let resolution =
@@ -408,99 +397,86 @@ fn decide_from(
     inputs.extend(point.into_iter().flat_map(ResumePoint::inputs));
     let mut variables = task_variables(state, run, stage, task)?;
     variables.extend(runyard_leader::deployment_variables::revision_variables(state, run, stage));
-    let files = code.get_or_read(stage, &variables, |values| {
-        let Some(files) = *planned_files else {
-            return content_key::stage_code_files(&ctx.store, run, stage, Some(task), values)
-                .map_err(|reason| (Cause::Error, reason));
-        };
-        let first_task = state.stage_tasks(&run.project, &run.name, &stage.name).next();
-        let previous = first_task.and_then(|task| history.get(ctx, &task.key)).unwrap_or_default();
-        Ok(content_key::planned_code_files(&ctx.store, run, files, stage, &previous, values))
-    })?;
-    let key_inputs = selected.cache_key_inputs(&ctx.store, run, stage, &inputs)?;
-    let mut components = content_key::components(run, stage, task, &key_inputs, &variables, files);
     let committed =
         CommittedModels::of_task(&*ctx.store, (run, stage, task), &inputs, *planned_files)
             .map_err(|reason| (Cause::Error, reason))?;
-    committed.add_to_key(&mut components);
     // One warning is enough for all seeds and baselines.
     if task.variant.is_none() && stage.sibling.is_none() {
         committed.warn(&mut inputs);
     }
-    let key = components.key();
+
+    let code =
+        TaskCode { store: &ctx.store, run, stage, task: Some(task), planned: *planned_files };
+    if memo.roots != code.roots() {
+        **memo = StageMemo { roots: code.roots(), ..StageMemo::default() };
+    }
+    let StageMemo { fixed_files, old_key_files, comparisons, mentions, .. } = &mut **memo;
+    let first_task = state.stage_tasks(&run.project, &run.name, &stage.name).next();
+    let previous = || first_task.and_then(|task| history.get(ctx, &task.key)).unwrap_or_default();
+    let files = fixed_files
+        .get_or_read(stage, &variables, |values| code.fixed_files(values, previous))
+        .map_err(|reason| (Cause::Error, reason))?;
+    let key_inputs = selected.cache_key_inputs(&ctx.store, run, stage, &inputs)?;
+    let components_with = |files: &BTreeMap<String, String>| {
+        let mut all = content_key::components(run, stage, task, &key_inputs, &variables, files);
+        committed.add_to_key(&mut all);
+        all
+    };
+    let mut components = components_with(files);
+    let settings = components.key();
+    let key = result_key(settings, code.roots());
+    let mut old_components = || {
+        let files = old_key_files.get_or_read(stage, &variables, |it| code.old_key_files(it));
+        files.ok().map(components_with)
+    };
 
     let may_use_cache = stage.cache
         && !run.no_cache
         && !run.repeats_evaluation(&task.key)
         && !matches!(fingerprint_status, FingerprintStatus::Unknown(_));
-    let mut cached =
-        may_use_cache.then(|| runyard_stage_cache::find(&ctx.store, &run.project, &key)).flatten();
-    let (mut is_adhoc, mut adhoc_miss) = (false, None);
+    let lookup = CacheLookup { ctx, waiting: (state, run, stage, task), code, mounts, mentions };
+    let mut found = if may_use_cache {
+        lookup.find(settings, comparisons, &mut old_components)
+    } else {
+        Err(None)
+    };
+    let mut origin = "";
     if let Some(name) = stage.from_run.as_ref().map(|it| &it.run)
         && may_use_cache
-        && cached.is_none()
+        && matches!(found, Err(None))
     {
         let (inputs, variables, components) = (&inputs, &variables, &components);
         let wanted = WantedWork { run, stage, inputs, variables, code: files, components };
-        match from_run::find(&ctx.store, state, name, wanted, *planned_files) {
-            Ok(entry) => (cached, is_adhoc) = (Some(entry), true),
+        // An ad hoc run's result passes a stricter rule of trust, and never enters the cache.
+        let entry = from_run::find(&ctx.store, state, name, wanted, *planned_files);
+        match entry.and_then(|entry| lookup.check(key, entry)) {
+            Ok(hit) => (found, origin) = (Ok(hit), "the ad hoc run's result: "),
             // After its first run, a stage is explained by what has changed since that.
             Err(_) if history.get(ctx, &task.key).is_some() => {}
-            Err(reason) => adhoc_miss = Some(format!("cannot take the result of {name}: {reason}")),
+            Err(reason) => found = Err(Some(format!("cannot take the result of {name}: {reason}"))),
         }
-    }
-    let registry = RegistryCheck {
-        tracking: &ctx.tracking,
-        soft_state: &ctx.soft_state,
-        is_plan: matches!(mounts, MountPolicy::AssumeUnchanged),
-    };
-    let is_mentioned =
-        || *registry_mention.get_or_init(|| mentions_registry(&*ctx.store, run, stage));
-    let uses_datasets =
-        || *datasets_mention.get_or_init(|| mentions_datasets_library(&*ctx.store, run, stage));
-    let sibling_seed = stage.sibling.as_ref().map(|sibling| sibling.seed);
-    let verdict = cached.as_ref().map(|entry| {
-        let reason = runyard_leader::cache_use::reason_to_rerun(run, stage, &entry.result)
-            .or_else(|| runyard_stage_cache::reason_to_distrust_data(stage, entry, &uses_datasets));
-        match reason {
-            Some(reason) => RegistryVerdict::Run(reason),
-            None => registry.verdict(state, run, sibling_seed, entry, &is_mentioned),
-        }
-    });
-    let (cached, registry_miss) = match verdict {
-        Some(RegistryVerdict::Later) => return Ok(ResolveDecision::Later),
-        Some(RegistryVerdict::Run(reason)) => (None, Some(reason)),
-        Some(RegistryVerdict::Restore) | None => (cached, None),
-    };
-    // An ad hoc run's result has passed a stricter rule, and must never be adopted into the cache.
-    let access = (cached.as_ref().filter(|_| !is_adhoc))
-        .map(|entry| cache_access(state, run, stage, entry.trust, entry.code.as_ref()));
-    // An adopted result counts as this run's, which has the same code. A plan must not record that.
-    if let (Some(cached), Some(CacheAccess::Adopted), MountPolicy::AskAgent) =
-        (&cached, access, mounts)
-    {
-        runyard_stage_cache::adopt_for_run(&ctx.store, (state, run), &key, cached);
     }
 
-    let reason = match (cached, &fingerprint_status) {
-        (Some(cached), _) if access == Some(CacheAccess::Refused) => format!(
-            "its cached result is from {}, whose run had unmerged code or fewer rights, and a version is made from it",
-            cached.attempt
-        ),
-        (Some(cached), FingerprintStatus::Assumed(mounts)) => {
-            format!("restored if {mounts} is unchanged since {}, otherwise run", cached.attempt)
-        }
-        (Some(cached), _) => {
-            let origin = if is_adhoc { "the ad hoc run's result: " } else { "" };
-            return Ok(ResolveDecision::Resolved(Resolution::Restore {
-                content_key: key,
-                inputs,
-                result: cached.result,
-                reason: format!("{origin}no dependency has changed since {}", cached.attempt),
-            }));
-        }
-        (None, _) => registry_miss.or(adhoc_miss).unwrap_or_else(|| {
-            miss_reason(ctx, history, run, stage, task, &components, &fingerprint_status)
+    let reason = match found {
+        Ok(CacheHit { key, entry, status }) => match fingerprint_status.and(status) {
+            FingerprintStatus::Known => {
+                return Ok(ResolveDecision::Resolved(Resolution::Restore {
+                    content_key: key,
+                    inputs,
+                    result: entry.result,
+                    reason: format!("{origin}no dependency has changed since {}", entry.attempt),
+                }));
+            }
+            FingerprintStatus::InProgress => return Ok(ResolveDecision::Later),
+            FingerprintStatus::Assumed(data) => {
+                format!("restored if {data} is unchanged since {}, otherwise run", entry.attempt)
+            }
+            FingerprintStatus::Unknown(reason) => reason,
+        },
+        Err(Some(reason)) => reason,
+        Err(None) => miss_reason(run, stage, task, &fingerprint_status, || {
+            let previous = history.get(ctx, &task.key)?;
+            Some(lookup.changes_since(previous, &components, comparisons, &mut old_components))
         }),
     };
 
@@ -508,18 +484,21 @@ fn decide_from(
         !matches!(input.source, ResolvedSource::Mount { fingerprint: None, .. })
     };
     let content_key = inputs.iter().all(has_fingerprint).then_some(key);
+    if stage.cache && content_key.is_some() {
+        code.record(settings, code.roots());
+    }
+    components.0.insert(WITHOUT_FILES.to_owned(), String::new());
     let queued = Resolution::Queue { content_key, inputs, env: variables, reason };
     Ok(ResolveDecision::Runs(queued, components))
 }
 
+/// Says why a task runs. `changes` returns what has changed since it last ran, if it has.
 fn miss_reason(
-    ctx: &ControllerContext,
-    history: &mut CacheKeyHistory,
     run: &Run,
     stage: &Stage,
     task: &Task,
-    current: &CacheKeyInputs,
     fingerprint_status: &FingerprintStatus,
+    changes: impl FnOnce() -> Option<Vec<String>>,
 ) -> String {
     if run.no_cache {
         return "the cache is disabled for this run".to_owned();
@@ -537,19 +516,13 @@ fn miss_reason(
         return reason.clone();
     }
 
-    let previous = history.get(ctx, &task.key);
-    let FanOut::Shards(input) = stage.fan_out() else {
-        return match previous {
-            None => "it has not run before".to_owned(),
-            Some(previous) => describe_changes(&current.describe_changes_since(&previous)),
-        };
-    };
-
-    // The task with this index may have had another shard.
-    let shared = current.clone().without_shard(input);
-    match previous.map(|it| shared.describe_changes_since(&it.without_shard(input))) {
+    match changes() {
         Some(changed) if !changed.is_empty() => describe_changes(&changed),
-        _ => format!("no result is cached for the files of `{}`", task.label),
+        _ if stage.fan_out().is_shards() => {
+            format!("no result is cached for the files of `{}`", task.label)
+        }
+        Some(unchanged) => describe_changes(&unchanged),
+        None => "it has not run before".to_owned(),
     }
 }
 
@@ -563,8 +536,6 @@ fn describe_changes(changed: &[String]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
     use runyard_test_state::task;
 
     use super::*;

@@ -9,23 +9,26 @@ use runyard_blobs::BlobStore;
 use runyard_blobs::store::unless_unavailable;
 use runyard_history::context::HistoryContext;
 use runyard_history::lookup::{load_archived, load_run_without_waiting};
-use runyard_leader::content_key;
 use runyard_leader::requeue::Requeue;
 use runyard_leader::sweep::{
-    RememberedTrial, SweepStore, advance_sweep, earlier_sweep, trials_to_remember,
+    KeyWithFiles, RememberedTrial, SweepStore, advance_sweep, earlier_sweep, trials_to_remember,
 };
 use runyard_pipeline::{Pipeline, Stage, StartWith};
 use runyard_proto::v1::CodeFile;
 use runyard_replication::{ProposalError, StateView};
 use runyard_requests::grpc_status::{self, proposal_status};
+use runyard_stage_cache::result_key;
 use runyard_state::entity::{Run, Task};
 use runyard_state::{Command, State, SweepStep};
 use runyard_support::wall_ms;
 use runyard_transport::task::blocking;
-use runyard_types::{Digest, ProjectName, RunName, StageName, TimestampMs, decode, encode};
+use runyard_types::{
+    Digest, ProjectName, RunName, StageName, TaskReads, TimestampMs, decode, encode,
+};
 use tonic::{Code, Status};
 
 use crate::context::ControllerContext;
+use crate::task_code::{CodeComparisons, TaskCode};
 
 /// How often a running sweep is checked without a change, for its budget and for early stopping.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -158,7 +161,12 @@ impl ProjectSweepStore {
 
     /// Caches a sweep's trials, unless the cache has a longer list that starts with the same points.
     fn remember(&self, state: &State, task: &Task) {
-        let Some((key, trials)) = trials_to_remember(state, task) else { return };
+        let Some((key, mut trials)) = trials_to_remember(state, task) else { return };
+        let reads = reads_of_trials(state, task);
+        // A stop is repeated without a lookup, which alone would notice new data on the host.
+        if reads.as_ref().is_some_and(|reads| !reads.host.is_empty()) {
+            trials.iter_mut().for_each(|trial| trial.stopped = None);
+        }
         let stored_trials = self.remembered(&key);
         let is_prefix =
             trials.iter().zip(&stored_trials).all(|(trial, stored)| trial.point == stored.point);
@@ -167,6 +175,7 @@ impl ProjectSweepStore {
         }
 
         // A failure only makes the next identical sweep sample new points.
+        let _ = self.store.put_stage_cache_entry(&self.project, &reads_key(key), &encode(&reads));
         let compressed =
             zstd::encode_all(encode(&trials).as_slice(), zstd::DEFAULT_COMPRESSION_LEVEL);
         if let Ok(Err(error)) =
@@ -175,6 +184,23 @@ impl ProjectSweepStore {
             tracing::warn!(sweep = %task.key, %error, "failed to cache the sweep's trials");
         }
     }
+
+    /// Returns the [reads](reads_of_trials) of the sweep with this cache key, if it has succeeded.
+    fn reads_of(&self, key: Digest) -> Option<Option<TaskReads>> {
+        let bytes = self.store.get_stage_cache_entry(&self.project, &reads_key(key))?;
+        decode("a sweep's reads", &bytes).ok()
+    }
+}
+
+/// Returns what the trials of the sweep `task` have read, if any of them has a record.
+fn reads_of_trials(state: &State, task: &Task) -> Option<TaskReads> {
+    let tasks = state.stage_tasks(&task.key.project, task.key.run()?, task.stage.as_ref()?);
+    let trials = tasks.filter(|it| it.trial().is_some());
+    trials.filter_map(|it| it.result.reads.as_deref().cloned()).reduce(TaskReads::merged)
+}
+
+fn reads_key(key: Digest) -> Digest {
+    Digest::of(&encode(&("reads of a sweep", key)))
 }
 
 impl SweepStore for ProjectSweepStore {
@@ -185,29 +211,32 @@ impl SweepStore for ProjectSweepStore {
         })
     }
 
-    fn code_files(
+    fn cache_key(
         &self,
         run: &Run,
         stage: &Stage,
         server_values: &[String],
-    ) -> Option<BTreeMap<String, String>> {
-        match (&self.listing, run.code_root) {
-            (Some(files), _) => {
-                let no_previous_key = Default::default();
-                Some(content_key::planned_code_files(
-                    &self.store,
-                    run,
-                    files,
-                    stage,
-                    &no_previous_key,
-                    server_values,
-                ))
+        key_with: KeyWithFiles<'_>,
+    ) -> Option<Digest> {
+        let planned = self.listing.as_deref();
+        let code = TaskCode { store: &self.store, run, stage, task: None, planned };
+        let settings = key_with(&code.fixed_files(server_values, Default::default).ok()?);
+        let mut comparisons = CodeComparisons::default();
+        let valid = code.candidates(settings).into_iter().find(|roots| {
+            self.reads_of(result_key(settings, *roots)).is_some_and(|reads| {
+                comparisons.since(*roots, code).is_some_and(|it| it.keep_result(reads.as_ref()))
+            })
+        });
+
+        if valid.is_none() {
+            let old_key = key_with(&code.old_key_files(server_values).ok()?);
+            if !self.remembered(&old_key).is_empty() {
+                return Some(old_key);
             }
-            (None, Some(_)) => {
-                content_key::stage_code_files(&self.store, run, stage, None, server_values).ok()
-            }
-            (None, None) => Some(BTreeMap::new()),
         }
+        let roots = valid.unwrap_or_else(|| code.roots());
+        code.record(settings, roots);
+        Some(result_key(settings, roots))
     }
 
     fn remembered(&self, key: &Digest) -> Vec<RememberedTrial> {

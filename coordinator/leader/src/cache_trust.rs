@@ -1,7 +1,7 @@
 //! Keeps the cached results of unmerged code out of registered and promoted versions.
 //!
-//! A stage with `code:` can execute files that are not in its cache key. A pull request could use
-//! that to leave any result under the key that a release run looks up.
+//! A result is also restored for snapshots in which other files differ, and a stage could hide what it
+//! opens. A pull request could use that to leave any result for a release run.
 
 use std::collections::BTreeSet;
 
@@ -37,14 +37,14 @@ impl RunTrust {
 /// The code of the run that made a cached result.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResultCode {
-    snapshot: Option<Digest>,
+    pub snapshot: Option<Digest>,
     /// Whether the run was for a release ref of a repository.
     is_released: bool,
     /// Empty for a detached HEAD, and outside a repository.
     branch: String,
     /// Empty if the working tree had changes.
     clean_commit: String,
-    /// Whether the pipeline imported files. Its stages could read them, but no cache key covers them.
+    /// Whether the pipeline imported files, which no cache key from before 0.7.0 covers.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     has_imports: bool,
 }
@@ -89,19 +89,16 @@ pub enum CacheAccess {
 }
 
 /// Decides whether `run` may restore a cached result for `stage`. `code` is the code that made the
-/// result, or `None` if release 0.2.0 cached it.
+/// result, or `None` if release 0.2.0 cached it. `is_same_code` says that the task has the same snapshot.
 pub fn cache_access(
     state: &State,
     run: &Run,
     stage: &Stage,
     result_trust: RunTrust,
     code: Option<&ResultCode>,
+    is_same_code: bool,
 ) -> CacheAccess {
-    // If the key covers all the code, any run with that key would have executed the same.
-    let covers_all_code = !stage.narrows_code()
-        && stage.imported_files.is_empty()
-        && code.is_none_or(|code| !code.has_imports);
-    if covers_all_code || run.policy.no_promote.is_some() || !leads_to_version(run, stage) {
+    if run.policy.no_promote.is_some() || !leads_to_version(run, stage) {
         return CacheAccess::Allowed;
     }
 
@@ -109,13 +106,19 @@ pub fn cache_access(
     if result_trust >= run_trust && code.is_none_or(|code| code.is_merged_into(run)) {
         return CacheAccess::Allowed;
     }
-    match code {
-        Some(code) if code.snapshot == run.code_root && run_trust >= result_trust => {
-            CacheAccess::Adopted
-        }
-        Some(code) if code.snapshot == run.code_root => CacheAccess::Allowed,
-        _ => CacheAccess::Refused,
+    match (is_same_code, run_trust >= result_trust) {
+        (true, true) => CacheAccess::Adopted,
+        (true, false) => CacheAccess::Allowed,
+        (false, _) => CacheAccess::Refused,
     }
+}
+
+/// Returns whether a result under the stage's key from before 0.7.0 was made by the code of `run`.
+pub fn old_key_proves_same_code(run: &Run, stage: &Stage, code: Option<&ResultCode>) -> bool {
+    let covers_all_code = !stage.narrows_code()
+        && stage.imported_files.is_empty()
+        && code.is_none_or(|code| !code.has_imports);
+    covers_all_code || code.is_some_and(|code| code.snapshot == run.code_root)
 }
 
 /// Decides whether `stage` of `run` may take the result of the run `adhoc`. `has_all_files` says that
@@ -178,30 +181,26 @@ stages:
             let (trust, code) = (RunTrust::of(&env.state, maker), ResultCode::of(maker));
             ["clean", "pack", "plot", "train", "eval"].map(|name| {
                 let stage = reader.pipeline.stage(name).expect("a stage");
-                cache_access(&env.state, reader, stage, trust, Some(&code))
+                let is_same_code = maker.code_root == reader.code_root;
+                cache_access(&env.state, reader, stage, trust, Some(&code), is_same_code)
             })
         };
-        let only_unversioned = [Refused, Allowed, Allowed, Refused, Refused];
+        let only_unversioned = [Refused, Refused, Allowed, Refused, Refused];
 
         let mut release = Run::clone(env.state.runs.values().next().expect("a run"));
         let mut pull = release.clone();
         pull.policy.no_promote = Some("the run is for a pull request".into());
-        assert_eq!(access(&pull, &release), [Adopted, Allowed, Allowed, Adopted, Adopted]);
+        assert_eq!(access(&pull, &release), [Adopted, Adopted, Allowed, Adopted, Adopted]);
 
         pull.code_root = Some(Digest::of(b"other code"));
         assert_eq!(access(&pull, &release), only_unversioned);
         assert_eq!(access(&release, &pull), [Allowed; 5]);
 
-        let mut importing = pull.clone();
-        for stage in &mut std::sync::Arc::make_mut(&mut importing.pipeline).stages {
-            stage.imported_files.insert("conf/extra.yaml".into());
-        }
-        assert_eq!(access(&importing, &release), [Refused, Refused, Allowed, Refused, Refused]);
-        let importing_release = Run { pipeline: importing.pipeline, ..release.clone() };
-        assert_eq!(
-            access(&pull, &importing_release),
-            [Refused, Refused, Allowed, Refused, Refused]
-        );
+        let proves = |name| {
+            let stage = release.pipeline.stage(name).expect("a stage");
+            old_key_proves_same_code(&release, stage, Some(&ResultCode::of(&pull)))
+        };
+        assert_eq!(["clean", "pack"].map(proves), [false, true]);
 
         let mut experiment = Run { policy: Default::default(), ..pull };
         (experiment.git.branch, experiment.git.commit) = ("try".into(), "aaaaaaaa".into());

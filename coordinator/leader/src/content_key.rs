@@ -1,4 +1,7 @@
-//! Computes a task's cache key (content key). Tasks with equal keys do the same work.
+//! Computes the components of a task's cache key, and of an evaluation key.
+//!
+//! A cache key has only a few files. [`changed_files`](crate::changed_files) judges the others by what the
+//! task has read.
 
 mod server;
 
@@ -144,9 +147,15 @@ fn describe_gang_change(old: &str, new: &str) -> &'static str {
     }
 }
 
-/// Returns the digests, by path, of the files in a code snapshot that affect a stage's cache key:
-/// those matched by its `code:` or `test:`, and those that its Python environment is built from.
-pub fn code_files(
+/// Returns `stage` with only the files that count whatever it opens: its requirements, its test and its
+/// server's code.
+pub fn fixed_files_only(stage: &Stage) -> Stage {
+    Stage { code_exclude: vec!["**".to_owned()], ..stage.clone() }
+}
+
+/// Returns the digests, by path, of a stage's files in a code snapshot: those matched by its `code:` or
+/// `test:`, and those that its Python environment is built from.
+fn code_files(
     store: &BlobStore,
     project: &ProjectName,
     root: Digest,
@@ -185,7 +194,7 @@ impl StageCode {
     }
 }
 
-/// Returns the [`code_files`] of a task, combined with those of its server, whose variables have
+/// Returns the `code_files` of a task, combined with those of its server, whose variables have
 /// [`server_values`]. Without a `task`, the stage has the run's own code.
 pub fn stage_code_files(
     store: &BlobStore,
@@ -329,10 +338,8 @@ fn select_files(
             let path = file.path.as_str();
             // The pipeline file is excluded by default: the parts that affect a stage (command,
             // variables, outputs) are separate components.
-            let is_pipeline_file = path == "runyard.yaml"
-                || path.ends_with(".runyard.yaml")
-                || stage.imported_files.contains(path);
-            let is_code = patterns.is_empty() && !is_pipeline_file || globs.matches(path);
+            let is_code =
+                patterns.is_empty() && !is_pipeline_file(stage, path) || globs.matches(path);
             is_code && !excluded.matches(path)
                 || test_files.as_ref().is_some_and(|test_files| test_files.matches(path))
                 || warm_up == Some(path)
@@ -346,6 +353,10 @@ fn select_files(
             (file.path.clone(), hash)
         })
         .collect()
+}
+
+pub(crate) fn is_pipeline_file(stage: &Stage, path: &str) -> bool {
+    path == "runyard.yaml" || path.ends_with(".runyard.yaml") || stage.imported_files.contains(path)
 }
 
 /// Compiles the patterns of `test.files`.

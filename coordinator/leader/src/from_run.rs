@@ -9,20 +9,18 @@ mod tests;
 
 use std::collections::BTreeMap;
 
-use runyard_pipeline::{FromRun, PythonSource, Stage, StageRole, can_hide_failure};
+use runyard_pipeline::{FromRun, PythonSource, RemoteSource, Source, Stage};
+use runyard_pipeline::{StageRole, can_hide_failure};
 use runyard_proto::v1::CodeFile;
 use runyard_state::State;
 use runyard_state::entity::{Attempt, ResolvedInput, ResolvedSource, Run, Task, TaskState};
+use runyard_types::FrozenText::FileSource;
 use runyard_types::{Digest, RunName};
 
 pub use self::outputs::{OutputSource, select_written_files};
 use crate::cache_trust::may_take_adhoc_result;
+use crate::changed_files::{ChangedFiles, IGNORE_FILE};
 use crate::content_key::{self, CacheKeyInputs};
-
-/// `init` may add to this file. Its effect shows in the other files of the snapshot.
-const IGNORE_FILE: &str = ".runyardignore";
-/// `init` writes this file even for a stage that then keeps the run's `venv:`.
-const PACKAGES_FILE: &str = "runyard-requirements.txt";
 
 /// The successful task of an ad hoc run.
 #[derive(Debug)]
@@ -40,7 +38,7 @@ pub struct WantedWork<'a> {
     pub stage: &'a Stage,
     pub inputs: &'a [ResolvedInput],
     pub variables: &'a BTreeMap<String, String>,
-    /// The digests of the stage's code, by path.
+    /// The digests of the files in the stage's cache key, by path.
     pub code: &'a BTreeMap<String, String>,
     pub components: &'a CacheKeyInputs,
 }
@@ -51,7 +49,7 @@ impl<'a> AdhocTask<'a> {
     /// # Errors
     /// Returns why it has no result for that run.
     pub fn find(state: &'a State, reader: &Run, name: &RunName) -> Result<Self, String> {
-        // A fork chooses its own `code:`, so it could read what a run with any code has written.
+        // A fork chooses its own `code-exclude:`, so it could read what a run with any code has written.
         if reader.policy.is_fork() {
             return Err("a fork's run gets no files of an ad hoc run".to_owned());
         }
@@ -79,13 +77,12 @@ impl<'a> AdhocTask<'a> {
         Ok(Self { run, stage, task, attempt })
     }
 
-    /// Names what `wanted` has otherwise than this task had. `snapshot` lists the files of the wanted
-    /// run, and `own_code` has the digests of those files of this run that count for the wanted stage.
+    /// Names what `wanted` has otherwise than this task had. The arguments list the files of both snapshots.
     pub fn differences(
         &self,
         wanted: WantedWork<'_>,
         snapshot: &[CodeFile],
-        mut own_code: BTreeMap<String, String>,
+        own_snapshot: &[CodeFile],
     ) -> Vec<String> {
         // Rewrite this task in the terms of the pipeline, wherever those mean the same.
         let mut stage = Stage { outputs: wanted.stage.outputs.clone(), ..self.stage.clone() };
@@ -98,12 +95,18 @@ impl<'a> AdhocTask<'a> {
             stage.secrets.insert(name.clone());
         }
 
-        let mut differences = Vec::new();
-        let mut generated_files = vec![IGNORE_FILE];
-        // If the run's own environment was built from that file, a change to it counts.
-        if stage_packages_file(self.stage) != Some(PACKAGES_FILE) {
-            generated_files.push(PACKAGES_FILE);
+        for input in wanted.inputs.iter().filter(|it| self.has_read(wanted.stage, it)) {
+            inputs.push(input.clone());
+            let declared =
+                wanted.stage.inputs.iter().filter(|(name, _)| name.as_str() == input.name);
+            stage.inputs.extend(declared.map(|(name, it)| (name.clone(), it.clone())));
         }
+
+        let changed =
+            ChangedFiles::of_command(&wanted.run.pipeline, wanted.stage, [own_snapshot, snapshot]);
+        let mut differences: Vec<String> =
+            changed.counting(self.task.result.reads.as_deref()).collect();
+        let mut package_list = None;
         if let Some(PythonSource::Venv(prefix)) = self.stage.python.as_ref().map(|it| &it.source)
             && self.stage.python != wanted.stage.python
         {
@@ -111,22 +114,45 @@ impl<'a> AdhocTask<'a> {
                 differences.push("the packages".to_owned());
             }
             stage.python.clone_from(&wanted.stage.python);
-            generated_files.extend(stage_packages_file(wanted.stage));
+            package_list = wanted.stage.python.as_ref().and_then(|it| it.snapshot_file());
             let is_commit = |it: &&ResolvedInput| matches!(it.source, ResolvedSource::Git { .. });
             inputs.extend(wanted.inputs.iter().filter(is_commit).cloned());
             // A conda environment's activation set these, and sets them again in a built environment.
             variables
                 .retain(|name, it| wanted.variables.contains_key(name) || !it.contains(prefix));
         }
-        for path in generated_files {
-            own_code.remove(path);
-            own_code.extend(wanted.code.get(path).map(|digest| (path.to_owned(), digest.clone())));
+        for path in wanted.code.keys().filter(|path| Some(path.as_str()) != package_list) {
+            let [own, now] =
+                [own_snapshot, snapshot].map(|files| files.iter().find(|it| it.path == *path));
+            let name = format!("{FileSource}{path}");
+            if own != now && !differences.contains(&name) {
+                differences.push(name);
+            }
         }
 
         let run = Run { pipeline: wanted.run.pipeline.clone(), ..self.run.clone() };
-        let own = content_key::components(&run, &stage, self.task, &inputs, &variables, &own_code);
+        let own =
+            content_key::components(&run, &stage, self.task, &inputs, &variables, wanted.code);
         differences.extend(wanted.components.describe_changes_since(&own));
         differences
+    }
+
+    /// Returns whether this task read exactly what `input` of `stage` holds, without declaring it.
+    fn has_read(&self, stage: &Stage, input: &ResolvedInput) -> bool {
+        let Some(reads) = &self.task.result.reads else { return false };
+        if self.task.inputs.iter().any(|own| own.name == input.name) {
+            return false;
+        }
+        let mut declared = stage.inputs.iter().filter(|(name, _)| name.as_str() == input.name);
+        match declared.next().map(|(_, it)| (&it.source, &input.source)) {
+            Some((Source::Remote(RemoteSource::HuggingFace { repo, revision, .. }), _)) => {
+                reads.hub_models.get(repo) == Some(revision)
+            }
+            Some((_, ResolvedSource::Mount { path, fingerprint: found @ Some(_), .. })) => {
+                input.workspace_path.is_none() && reads.host.get(path) == Some(found)
+            }
+            _ => false,
+        }
     }
 
     /// Returns whether `reader` trusts this run enough. The arguments list the files of both snapshots.
@@ -151,10 +177,6 @@ fn is_same_command((adhoc, command): (&String, &String)) -> bool {
         Vec::from_iter(text.trim().lines().filter(|it| !is_mkdir(it)).map(str::to_owned))
     };
     lines(adhoc) == lines(command)
-}
-
-fn stage_packages_file(stage: &Stage) -> Option<&str> {
-    stage.python.as_ref()?.snapshot_file()
 }
 
 /// Returns whether the stage's environment still has the packages that `init` listed for `from-run:`.

@@ -6,7 +6,7 @@
 //! | Subject | Modules |
 //! |---|---|
 //! | Starting a run | [`triggers`], [`run_policy`], [`reproduction`], [`resume`], [`reuse`], [`shell`] |
-//! | Whether a task runs, and with which inputs | [`resolve`], [`preparation`], [`content_key`], [`cache_use`], [`cache_trust`], [`sweep`] |
+//! | Whether a task runs, and with which inputs | [`resolve`], [`preparation`], [`content_key`], [`changed_files`], [`cache_use`], [`cache_trust`], [`sweep`] |
 //! | Where it runs | [`scheduling`], [`input_sizes`] |
 //! | What agents receive | [`push`], [`secrets`], [`routes`] |
 //! | What agents report | [`reports`], [`logs`], [`hangs`], [`soft_state`] |
@@ -17,6 +17,7 @@ pub mod approval_waiver;
 pub mod cache_trust;
 pub mod cache_use;
 mod captured_inputs;
+pub mod changed_files;
 pub mod content_key;
 pub mod context;
 pub mod deploy;

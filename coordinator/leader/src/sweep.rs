@@ -20,6 +20,6 @@ pub use origin::earlier_sweep;
 pub use replay::{RememberedTrial, trials_to_remember, with_final_sweep_limits};
 pub use runyard_tuning::ConfirmedScore;
 pub use runyard_types::states::TrialStatus;
-pub use store::SweepStore;
+pub use store::{KeyWithFiles, SweepStore};
 pub use summary::{BestTrialSummary, SweepSummary, summarize_sweep};
 pub use trial::TrialSummary;

@@ -1,7 +1,7 @@
 //! Reads the result of the ad hoc run that a stage names under `from-run:`.
 
 use runyard_blobs::BlobStore;
-use runyard_leader::content_key::{code_files, list_snapshot_files};
+use runyard_leader::content_key::list_snapshot_files;
 use runyard_leader::from_run::{AdhocTask, OutputSource, WantedWork, select_written_files};
 use runyard_pipeline::Output;
 use runyard_proto::unkept_notice;
@@ -32,9 +32,7 @@ pub(super) fn find(
     let own_snapshot = files_of(adhoc.run)?;
     let snapshot = planned.map_or_else(|| files_of(run), |files| Ok(files.to_vec()))?;
 
-    let own_code = (adhoc.run.code_root)
-        .map(|root| code_files(store, &run.project, root, stage, run.pipeline.version));
-    let changes = adhoc.differences(wanted, &snapshot, own_code.transpose()?.unwrap_or_default());
+    let changes = adhoc.differences(wanted, &snapshot, &own_snapshot);
     if !changes.is_empty() {
         return Err(super::describe_changes(&changes));
     }

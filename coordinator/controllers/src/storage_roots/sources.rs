@@ -110,9 +110,12 @@ impl<'a> RootSources<'a> {
                 continue;
             }
 
-            for output in entry.result.trees() {
+            // A lookup compares the snapshot that made a result with its own.
+            let code = entry.code.as_ref().filter(|_| entry.result.reads.is_some());
+            let outputs = entry.result.trees().map(|output| output.root);
+            for digest in outputs.chain(code.and_then(|code| code.snapshot)) {
                 visit(StorageRoot {
-                    digest: output.root,
+                    digest,
                     shape: BlobShape::Tree,
                     kind: StorageKind::Cache,
                     keeper: RootKeeper::CacheEntry { attempt: &entry.attempt, lifetime },

@@ -5,7 +5,7 @@ use runyard_blobs::tree::{ContentRef, TreeFile, TreeListing};
 use runyard_state::entity::{Ancestor, KeptFiles, KeptKind, OutputRoot, TaskResult};
 use runyard_state::{Command, Resolution, ResolveTasks};
 use runyard_test_state::{StateFixture, task};
-use runyard_types::ProjectName;
+use runyard_types::{OpenedFiles, ProjectName, TaskReads};
 
 use super::*;
 
@@ -22,9 +22,8 @@ stages:
       mkdir -p -- out
       python train.py
     from-run: { run: t-1, packages: 'PACKAGES' }
-    python: { requirements: list.txt, version: '3.12' }
+    python: { requirements: runyard-requirements.txt, version: '3.12' }
     env: { A: '1' }
-    code-exclude: [README.md]
     outputs: { model: { path: out, register: m } }
 ";
 
@@ -65,21 +64,54 @@ fn find<'a>(env: &'a StateFixture, run: &Run) -> Result<AdhocTask<'a>, String> {
 }
 
 fn differences(adhoc: &str, pipeline: &str, files: &str) -> String {
+    differences_with(adhoc, pipeline, files, &[])
+}
+
+/// The ad hoc run has opened `train.py`, and read `/data`.
+fn differences_with(adhoc: &str, pipeline: &str, files: &str, inputs: &[ResolvedInput]) -> String {
     let (env, run) = submitted(adhoc, pipeline);
     let (stage, files) = (&run.pipeline.stages[0], snapshot(files));
-    let code_of = |files: &[CodeFile]| content_key::code_files_in_listing(files, stage, 3);
-    let (code, variables, task) =
-        (&code_of(&files), &stage.env, &env.state.tasks[&task("t-2/train")]);
-    let components = &content_key::components(&run, stage, task, &[], variables, code);
+    let code =
+        &content_key::code_files_in_listing(&files, &content_key::fixed_files_only(stage), 3);
+    let (variables, task) = (&stage.env, &env.state.tasks[&task("t-2/train")]);
+    let components = &content_key::components(&run, stage, task, inputs, variables, code);
+    let wanted = WantedWork { run: &run, stage, inputs, variables, code, components };
 
-    let wanted = WantedWork { run: &run, stage, inputs: &[], variables, code, components };
-    let own_code = code_of(&snapshot("train.py=1 README.md=1"));
-    find(&env, &run).expect("succeeded").differences(wanted, &files, own_code).join(", ")
+    let adhoc = find(&env, &run).expect("succeeded");
+    let reads = TaskReads {
+        files: Some(OpenedFiles(["train.py".to_owned()].into())),
+        host: [("/data".to_owned(), Some(Digest::of(b"january")))].into(),
+        ..TaskReads::default()
+    };
+    let mut own = adhoc.task.clone();
+    own.result = TaskResult { reads: Some(Box::new(reads)), ..TaskResult::default() }.into();
+    let adhoc = AdhocTask { task: &own, ..adhoc };
+    adhoc.differences(wanted, &files, &snapshot("train.py=1 README.md=1")).join(", ")
+}
+
+#[test]
+fn mount_of_the_data_that_the_adhoc_run_read_is_no_difference() {
+    let pipeline = PIPELINE.replace("env:", "inputs: { data: 'mount:/data' }\n    env:");
+    for (content, expected) in [("january", ""), ("february", "input data (new)")] {
+        let (path, fingerprint) = ("/data".to_owned(), Some(Digest::of(content.as_bytes())));
+        let input = ResolvedInput {
+            name: "data".into(),
+            declared_source: "mount:/data".into(),
+            source: ResolvedSource::Mount { path, digest: false, fingerprint, listing: None },
+            workspace_path: None,
+            matrix_dir: None,
+            warning: None,
+            arch: None,
+        };
+        let files = "train.py=1 runyard-requirements.txt=torch";
+        assert_eq!(differences_with(ADHOC, &pipeline, files, &[input]), expected);
+    }
 }
 
 #[test]
 fn only_what_init_adds_may_differ_from_the_adhoc_run() {
-    let files = "train.py=1 README.md=2 list.txt=torch runyard.yaml=1 .runyardignore=1";
+    let files =
+        "train.py=1 README.md=2 runyard-requirements.txt=torch runyard.yaml=1 .runyardignore=1";
     for (old, new, expected) in [
         ("", "", ""),
         ("train.py=1", "train.py=2", "file train.py"),
@@ -103,7 +135,8 @@ fn change_to_the_requirements_that_the_adhoc_run_installed_counts() {
     let python = "python: { requirements: runyard-requirements.txt }";
     let adhoc =
         ADHOC.replace("python: { venv: /env }", python).replace(", CUDA_HOME: /env/cuda", "");
-    let pipeline = PIPELINE.replace("python: { requirements: list.txt, version: '3.12' }", python);
+    let pipeline = PIPELINE
+        .replace("python: { requirements: runyard-requirements.txt, version: '3.12' }", python);
     let found = differences(&adhoc, &pipeline, "train.py=1 runyard-requirements.txt=jax");
     assert!(found.contains("file runyard-requirements.txt"), "{found}");
 }

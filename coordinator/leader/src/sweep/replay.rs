@@ -3,6 +3,7 @@
 //! Which points the sampler (TPE) picks, and which trials are stopped, depends on the order in which
 //! results arrive. Without a record of both, a sweep that is run again would miss the stage cache.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use runyard_pipeline::{SearchPoint, Stage};
@@ -44,19 +45,21 @@ pub(super) fn cache_key(
 
     // The sweep task has no hyperparameter values, so the templates and `args:` count too.
     let env = own_variables(&TaskEnv { state, run, stage, task }).ok()?;
-    let code = store.code_files(run, stage, &content_key::server_values(stage, &env))?;
-    let stage_key = content_key::components(run, stage, task, &task.inputs, &env, &code).key();
-    // These are added only where they are used, so that the keys of other sweeps stay valid.
-    let stage_key = match stage.if_false.len() {
-        0 => stage_key,
-        _ => Digest::of(&encode(&(stage_key, &stage.if_false))),
+    let key_with = |code: &BTreeMap<String, String>| {
+        let stage_key = content_key::components(run, stage, task, &task.inputs, &env, code).key();
+        // These are added only where they are used, so that the keys of other sweeps stay valid.
+        let stage_key = match stage.if_false.len() {
+            0 => stage_key,
+            _ => Digest::of(&encode(&(stage_key, &stage.if_false))),
+        };
+        let stage_key = match stage.inline_server() {
+            None => stage_key,
+            Some(server) => Digest::of(&encode(&(stage_key, &server.env))),
+        };
+        let search = (tune.method, &tune.parameters, tune.seed, &tune.metric, tune.early_stop);
+        Digest::of(&encode(&("sweep", stage_key, &stage.env, stage.args, search, origin)))
     };
-    let stage_key = match stage.inline_server() {
-        None => stage_key,
-        Some(server) => Digest::of(&encode(&(stage_key, &server.env))),
-    };
-    let search = (tune.method, &tune.parameters, tune.seed, &tune.metric, tune.early_stop);
-    Some(Digest::of(&encode(&("sweep", stage_key, &stage.env, stage.args, search, origin))))
+    store.cache_key(run, stage, &content_key::server_values(stage, &env), &key_with)
 }
 
 /// Returns a finished run in the form in which it is resubmitted. Each sweep keeps the limits that

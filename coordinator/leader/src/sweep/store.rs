@@ -9,19 +9,24 @@ use runyard_types::{Digest, RunName};
 
 use super::replay::RememberedTrial;
 
+/// Computes a sweep's cache key from the digests of its files, by path.
+pub type KeyWithFiles<'a> = &'a dyn Fn(&BTreeMap<String, String>) -> Digest;
+
 /// The archive and the stage cache of a sweep's project.
 pub trait SweepStore {
     /// Returns a state that includes the archived `run`, or why it cannot be read. While this is
     /// `None`, a sweep that starts with that run waits.
     fn archived(&self, run: &RunName) -> Option<Result<&State, String>>;
 
-    /// Returns the digests of the code files that count in the stage's cache key, if known.
-    fn code_files(
+    /// Returns the cache key of the sweep whose trials this one may repeat, or else its own.
+    /// Returns `None` if the code cannot be read.
+    fn cache_key(
         &self,
         run: &Run,
         stage: &Stage,
         server_values: &[String],
-    ) -> Option<BTreeMap<String, String>>;
+        key_with: KeyWithFiles<'_>,
+    ) -> Option<Digest>;
 
     /// Returns the trials of the sweep with this cache key, by number. Empty if none has run.
     fn remembered(&self, key: &Digest) -> Vec<RememberedTrial>;
@@ -35,7 +40,7 @@ impl SweepStore for EmptyStore {
         Some(Err("the archive is not available".to_owned()))
     }
 
-    fn code_files(&self, _: &Run, _: &Stage, _: &[String]) -> Option<BTreeMap<String, String>> {
+    fn cache_key(&self, _: &Run, _: &Stage, _: &[String], _: KeyWithFiles<'_>) -> Option<Digest> {
         None
     }
 

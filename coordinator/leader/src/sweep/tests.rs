@@ -43,8 +43,14 @@ impl SweepStore for TestStore {
         None
     }
 
-    fn code_files(&self, _: &Run, _: &Stage, _: &[String]) -> Option<BTreeMap<String, String>> {
-        Some(BTreeMap::new())
+    fn cache_key(
+        &self,
+        _: &Run,
+        _: &Stage,
+        _: &[String],
+        key_with: super::KeyWithFiles<'_>,
+    ) -> Option<Digest> {
+        Some(key_with(&BTreeMap::new()))
     }
 
     fn remembered(&self, key: &Digest) -> Vec<RememberedTrial> {
