@@ -427,7 +427,7 @@ fn decide_from(
     let key = result_key(settings, code.roots());
     let mut old_components = || {
         let files = old_key_files.get_or_read(stage, &variables, |it| code.old_key_files(it));
-        files.ok().map(components_with)
+        files.ok().map(|files| components_with(files).without_merged_outputs())
     };
 
     let may_use_cache = stage.cache

@@ -99,6 +99,16 @@ impl CacheKeyInputs {
         self
     }
 
+    /// Returns the components as before 0.7.0, when a gang's output came by default from its first worker.
+    pub fn without_merged_outputs(mut self) -> Self {
+        for (_, value) in self.0.iter_mut().filter(|(name, _)| name.starts_with("output ")) {
+            if let Some(rest) = value.strip_suffix(" Merged") {
+                *value = format!("{rest} First");
+            }
+        }
+        self
+    }
+
     /// Describes each component that differs from `before`.
     pub fn describe_changes_since(&self, before: &Self) -> Vec<String> {
         let is_aggregated = before.0.keys().any(|name| name.starts_with(DIRECTORY_PREFIX));
