@@ -1,8 +1,8 @@
 //! Checkpoint and resume. A checkpoint that a running stage writes is uploaded as soon as it is
 //! complete, and restored before the next attempt starts so that the attempt can resume from it.
 //!
-//! A checkpoint is a snapshot of the whole checkpoint directory ([`folder`]). In a stored run of
-//! pipeline file version 1, it is one entry of that directory ([`directory`]).
+//! A checkpoint is a snapshot of the whole checkpoint directory, with the outputs ([`folder`]). In a
+//! stored run of pipeline file version 1, it is one entry of that directory ([`directory`]).
 //!
 //! An entry's `step` is its name in the directory.
 
@@ -15,11 +15,10 @@ mod save_request;
 mod status;
 
 pub(crate) use context::{CheckpointContext, CheckpointedWorker};
-pub(crate) use folder::lost_outputs_warning;
 pub(crate) use restore::restore;
 pub(crate) use save_request::{
     SaveReason, checkpoint_before_time_limit, record_termination, request_save_and_exit,
-    requested_save_reason,
+    requested_save_reason, wait_for_last_save,
 };
 
 use std::sync::Arc;

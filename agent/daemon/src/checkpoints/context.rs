@@ -33,7 +33,7 @@ pub(crate) trait CheckpointedWorker: Debug + Send + Sync {
     fn report_metrics(&self, paths: &AgentPaths, outbox: &ReportOutbox);
 
     /// Lists the files of the outputs that are outside the checkpoint directory. Blocks.
-    fn unsaved_outputs(&self, paths: &AgentPaths) -> Vec<RelPath>;
+    fn output_files(&self, paths: &AgentPaths) -> Vec<RelPath>;
 
     /// Returns whether the shim died without recording a status.
     fn is_shim_lost(&self) -> bool;

@@ -5,10 +5,10 @@ mod capture;
 mod contents;
 mod cycle;
 mod integrity;
-mod lost_outputs;
 mod manifest;
 mod names;
 mod open_files;
+mod outputs;
 mod scan;
 mod shards;
 mod state_rules;
@@ -18,17 +18,15 @@ mod upload;
 mod verdict;
 mod watcher;
 
-pub(crate) use lost_outputs::lost_outputs_warning;
-pub(super) use lost_outputs::record_lost_outputs;
 pub(super) use shards::ShardRule;
 pub(crate) use watcher::FolderWatcher;
 
 use std::path::Path;
 
-use runyard_blobs::{Downloader, RelPath, TransferError};
-use runyard_transport::task::blocking;
+use runyard_blobs::{Downloader, TransferError};
 use runyard_types::Digest;
 
+use super::CheckpointContext;
 use manifest::FolderManifest;
 
 /// Returns whether an entry at the top of a checkpoint directory may be meant as a checkpoint.
@@ -54,30 +52,29 @@ pub(super) struct RestoredSnapshot {
 #[derive(Debug)]
 pub(super) struct ShardConflict(pub(super) String);
 
-/// Downloads a snapshot into the directory `folder`. `roots` has one tree for each worker that
-/// saved a part of it.
+/// Downloads a snapshot into the directory `folder` and the outputs. `roots` has one tree for each
+/// worker that saved a part of it.
 pub(super) async fn restore(
+    ctx: &CheckpointContext,
     downloader: &Downloader,
     roots: Vec<Digest>,
     shards: ShardRule,
     folder: &Path,
-    worker_dir: &Path,
 ) -> Result<Result<RestoredSnapshot, ShardConflict>, TransferError> {
-    let Some(stored) = store::load(downloader, &roots, &shards, worker_dir).await? else {
+    let spec = ctx.spec();
+    let Some(stored) = store::load(downloader, &roots, &shards, &spec, &ctx.worker_dir).await? else {
         return Ok(Ok(RestoredSnapshot::default()));
     };
     if let Some(path) = stored.conflict {
         return Ok(Err(ShardConflict(path)));
     }
 
-    let destination = folder.to_owned();
-    let manifest = stored.manifest;
-    let clear = move || store::remove_replaced_files(&destination, &manifest).map(|()| manifest);
-    let manifest = blocking(clear).await.map_err(|_| TransferError::Aborted)??;
-    downloader.fetch_tree(&stored.tree, &RelPath::default(), folder).await?;
-
-    let folder = folder.to_owned();
-    let finish = move || store::restore_metadata(&folder, &manifest).map(|()| manifest);
-    let manifest = blocking(finish).await.map_err(|_| TransferError::Aborted)??;
+    let mut manifest = stored.manifest;
+    store::download(downloader, &stored.tree, manifest.clone(), str::to_owned, folder).await?;
+    if spec.shell_host.is_some() {
+        // The partial outputs that a shell gets are newer.
+        manifest.outputs.files.retain(|path, _| !ctx.work_dir.join(path).exists());
+    }
+    store::download_outputs(downloader, &stored.tree, &manifest.outputs, &ctx.work_dir).await?;
     Ok(Ok(RestoredSnapshot { roots, shards, manifest }))
 }

@@ -20,12 +20,11 @@ use crate::fault::WorkerFailure;
 use crate::stage_files::reject_symlink_in_path;
 use crate::worker_blobs::{fetch_failure, parse_root_digest};
 
-/// Creates the checkpoint directory and downloads the checkpoint to resume from, if any. Returns a
-/// line for the worker's log if the outputs lack files of the earlier work.
+/// Creates the checkpoint directory and downloads the checkpoint to resume from, if any.
 pub(crate) async fn restore(
     ctx: &Arc<CheckpointContext>,
     checkpoints: &Checkpoints,
-) -> Result<Option<String>, WorkerFailure> {
+) -> Result<(), WorkerFailure> {
     let invalid = |error: &dyn std::fmt::Display| {
         WorkerFailure::user_failure(format!("`checkpoint`: {error}"))
     };
@@ -57,19 +56,17 @@ pub(crate) async fn restore(
     };
     blocking(move || fs_err::create_dir_all(&folder).map_err(prepare_error)).await??;
 
-    let recording = ctx.clone();
-    let record = move || (folder::record_lost_outputs(&recording, &restored), restored);
-    let (notice, restored) = blocking(record).await?;
-
     let watcher = if saves_folder(&ctx.spec()) {
-        CheckpointWatcher::Folder(Box::new(FolderWatcher::begin(ctx, path, restored)))
+        let ctx = ctx.clone();
+        let folder = blocking(move || FolderWatcher::begin(&ctx, path, restored));
+        CheckpointWatcher::Folder(Box::new(folder.await?))
     } else {
         let work = ctx.work_dir.clone();
         let dir = blocking(move || CheckpointDir::begin(&work, path).map_err(prepare_error));
         CheckpointWatcher::Entries(Box::new(dir.await??))
     };
     *ctx.worker.watcher().lock().await = Some(watcher);
-    Ok(notice)
+    Ok(())
 }
 
 struct RestoreFailure {
@@ -97,7 +94,7 @@ async fn restore_checkpoint_files(
     if saves_folder(&ctx.spec()) {
         let patterns = checkpoints.own_shards.clone();
         let shards = ShardRule { patterns, is_resized: checkpoints.is_resized };
-        let restoring = folder::restore(&downloader, roots, shards, folder, &ctx.worker_dir);
+        let restoring = folder::restore(ctx, &downloader, roots, shards, folder);
         let restored = Box::pin(restoring).await.map_err(|error| transfer_failure(&error))?;
         return restored.map_err(|ShardConflict(path)| {
             local_failure(WorkerFailure::user_failure(format!(

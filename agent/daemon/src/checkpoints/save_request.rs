@@ -68,6 +68,16 @@ pub(crate) async fn request_save_and_exit(ctx: &CheckpointContext, timeout: Dura
     }
 }
 
+/// Waits for a gang's worker that is saving before its timeout. The first worker to exit
+/// has failed the attempt, but the checkpoint needs the parts of all.
+pub(crate) async fn wait_for_last_save(ctx: &CheckpointContext) {
+    if ctx.spec().nnodes > 1 && requested_save_reason(&ctx.worker_dir) == Some(SaveReason::TimeLimit) {
+        let grace_ms = ctx.spec().checkpoints.as_ref().map_or(0, |rule| rule.grace_ms);
+        // Cancel-safe: a watched value and a timer.
+        let _ = tokio::time::timeout(Duration::from_millis(grace_ms), ctx.wait_until_finished()).await;
+    }
+}
+
 async fn wait_for_save_in_progress(ctx: &CheckpointContext) {
     let since_ms = wall_ms();
     while !ctx.is_finished() {
@@ -120,6 +130,7 @@ async fn request_save(ctx: &CheckpointContext, reason: SaveReason) -> usize {
         };
         // Write the file before signalling, since the stage may exit immediately.
         let reason_file = worker_dir.join(REASON_FILE);
+        let was_asked = reason_file.exists();
         fs_err::write(&reason_file, reason_text)
             .map_err(|error| WorkerFailure::system_error(error.to_string()))?;
         // Ranks that the agent launched look for this file. Other workers lack its directory, and
@@ -130,7 +141,7 @@ async fn request_save(ctx: &CheckpointContext, reason: SaveReason) -> usize {
         let signalled = shim
             .signal_if_handled(&rule.signal)
             .map_err(|error| WorkerFailure::system_error_from(&error))?;
-        if signalled == 0 {
+        if signalled == 0 && !was_asked {
             let _ = std::fs::remove_file(&reason_file);
             let _ = std::fs::remove_file(&ranks_marker);
         }

@@ -134,23 +134,32 @@ pub(super) fn adjust_for_device_errors(
 
 /// Adjusts the outcome of a stage that was asked to save a checkpoint and exit. A preempted or
 /// evicted stage is unfinished and resumes elsewhere. A stage that exited because of its timeout
-/// has used up its time.
+/// has not finished either, whatever its exit status, unless it is time-boxed.
 pub(super) fn adjust_for_save_request(
     outcome: Outcome,
     save_reason: Option<SaveReason>,
     spec: &WorkerSpec,
 ) -> Outcome {
+    let timed_out = |exit: &str, advice: &str| Outcome::Ended {
+        cause: Cause::Failure,
+        reason: format!(
+            "asked to save a checkpoint and exit before the timeout of {} ({exit}); `runyard retry` \
+             or `runyard run --resume-from` continues from its checkpoint{advice}",
+            format_duration(spec.timeout_ms)
+        ),
+    };
+
     match (save_reason, outcome) {
         (Some(SaveReason::Preemption), _) => Outcome::Ended {
             cause: Cause::Cancelled,
             reason: "asked to save a checkpoint and exit".into(),
         },
+        (Some(SaveReason::TimeLimit), Outcome::Succeeded) if !spec.allows_timeout => {
+            let advice = ". To accept the result so far, give the stage `allow: timeout`";
+            timed_out("it exited normally", advice)
+        }
         (Some(SaveReason::TimeLimit), Outcome::Ended { cause: Cause::Failure, reason }) => {
-            let limit = format_duration(spec.timeout_ms);
-            let reason = format!(
-                "asked to save a checkpoint and exit before the timeout of {limit} ({reason})"
-            );
-            Outcome::Ended { cause: Cause::Failure, reason }
+            timed_out(&reason, "")
         }
         (_, outcome) => outcome,
     }
@@ -162,6 +171,7 @@ pub(super) fn classify_failure(
     was_stop_requested: bool,
 ) -> Option<WorkerFailure> {
     match status.reason {
+        ExitReason::Timeout if spec.allows_timeout && status.code == Some(0) => {}
         ExitReason::Timeout => {
             let limit = format_duration(spec.timeout_ms);
             return Some(WorkerFailure::user_failure(format!("timed out after {limit}")));
@@ -377,6 +387,30 @@ mod tests {
             Outcome::Succeeded
         );
         assert_eq!(adjust_for_device_errors(failed(), None), failed());
+    }
+
+    #[test]
+    fn stage_that_was_asked_to_stop_succeeds_only_if_it_is_time_boxed() {
+        let mut spec = WorkerSpec { timeout_ms: 60_000, ..WorkerSpec::default() };
+        let asked = |reason, spec: &WorkerSpec| {
+            adjust_for_save_request(Outcome::Succeeded, Some(reason), spec)
+        };
+        let terminated = |code, spec: &WorkerSpec| {
+            let status = ExitStatus { reason: ExitReason::Timeout, code, ..ExitStatus::default() };
+            outcome(&status, spec, false)
+        };
+        let Outcome::Ended { cause: Cause::Failure, reason } = asked(SaveReason::TimeLimit, &spec)
+        else {
+            panic!("it did not fail");
+        };
+        assert!(reason.contains("`runyard retry`") && reason.ends_with("`allow: timeout`"));
+        assert_ne!(terminated(Some(0), &spec), Outcome::Succeeded);
+
+        spec.allows_timeout = true;
+        assert_eq!(asked(SaveReason::TimeLimit, &spec), Outcome::Succeeded);
+        assert_eq!(terminated(Some(0), &spec), Outcome::Succeeded);
+        assert_ne!(terminated(None, &spec), Outcome::Succeeded);
+        assert_ne!(asked(SaveReason::Preemption, &spec), Outcome::Succeeded);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Tells a stage that hosts a shell that it is in use: by a session, or by work on its GPU.
+//! Tells a stage that hosts a shell that it is in use: by a session, or by work on its CPUs or GPUs.
 //!
 //! The stage's script owns the idle timeout, so that the stage ends even without an agent. It
 //! writes to the file `$RUNYARD_IDLE_MARKER`, and counts the time for which that content stays.
@@ -22,12 +22,15 @@ use crate::state_dir::AgentPaths;
 
 /// Shorter than the script's shortest step of one second.
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
-const GPU_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The utilization from which a GPU is busy.
 const BUSY_RATIO_MIN: f64 = 0.05;
 /// The CPU time between two checks, in ticks of 10 ms, from which a process is taken to feed a GPU.
 /// One that only holds its memory, such as an idle notebook kernel, uses less.
 const BUSY_TICKS_MIN: u64 = 5;
+/// The CPU time between two checks from which a shell is busy without a GPU. `top` or an editor's
+/// server uses less.
+const CPU_JOB_TICKS_MIN: u64 = 30;
 const MARKER_FILE: &str = "idle";
 
 /// Returns `$RUNYARD_IDLE_MARKER`.
@@ -65,20 +68,20 @@ fn report_activity(workspace: &Workspace) {
     }
 }
 
-/// Reports activity for the shells whose GPUs are busy with their own work, until the agent stops.
-pub(crate) async fn watch_shell_gpus(ctx: Arc<WorkerContext>) {
+/// Reports activity for the shells whose CPUs or GPUs are busy with their own work, until the agent stops.
+pub(crate) async fn watch_shell_load(ctx: Arc<WorkerContext>) {
     let mut histories: BTreeMap<WorkerKey, LoadHistory> = BTreeMap::new();
     loop {
-        tokio::time::sleep(GPU_CHECK_INTERVAL).await;
-        let holders = ctx.registry.device_holders();
-        histories.retain(|key, _| holders.contains(key));
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        let shells = ctx.registry.shells();
+        histories.retain(|key, _| shells.iter().any(|shell| shell.key == *key));
 
-        let workers = holders.iter().filter_map(|key| ctx.registry.get(key));
-        for worker in workers.filter(|worker| worker.spec().shell_host.is_some()) {
+        for worker in shells {
             let (ctx, key) = (ctx.clone(), worker.key.clone());
             let mut history = histories.remove(&key).unwrap_or_default();
             let checked = blocking(move || {
-                if history.has_own_load(&ctx, &worker) {
+                let ticks = history.sessions.used_by(exec_session_pids(&worker.unique_name));
+                if history.has_own_load(&ctx, &worker) || ticks >= CPU_JOB_TICKS_MIN {
                     report_activity(&worker.workspace(&ctx.paths));
                 }
                 history
@@ -89,11 +92,12 @@ pub(crate) async fn watch_shell_gpus(ctx: Arc<WorkerContext>) {
     }
 }
 
-/// What the previous check of a shell's GPUs saw.
+/// What the previous check of a shell saw.
 #[derive(Debug, Default)]
 struct LoadHistory {
     sampled_at: TimestampMs,
-    ticks_by_pid: BTreeMap<u32, u64>,
+    sessions: CpuTimes,
+    on_device: CpuTimes,
 }
 
 impl LoadHistory {
@@ -122,17 +126,26 @@ impl LoadHistory {
             (!is_simulated && !share.is_usage_unknown()).then(|| Vec::from_iter(share.pids.clone()))
         });
         let pids = pids_on_device.unwrap_or_else(|| exec_session_pids(&worker.unique_name));
-        self.is_computing(pids.into_iter().filter_map(|pid| Some((pid, cpu_ticks(pid)?))).collect())
+        self.on_device.used_by(pids) >= BUSY_TICKS_MIN
+    }
+}
+
+/// The CPU times of some processes, by PID.
+#[derive(Debug, Default)]
+struct CpuTimes(BTreeMap<u32, u64>);
+
+impl CpuTimes {
+    /// Returns the ticks that the processes have used since the last call.
+    fn used_by(&mut self, pids: Vec<u32>) -> u64 {
+        self.advance(pids.into_iter().filter_map(|pid| Some((pid, cpu_ticks(pid)?))).collect())
     }
 
-    /// Records the processes' CPU times, and returns whether they have worked since the last call.
-    fn is_computing(&mut self, ticks_by_pid: BTreeMap<u32, u64>) -> bool {
-        let used = ticks_by_pid.iter().map(|(pid, ticks)| {
-            ticks.saturating_sub(self.ticks_by_pid.get(pid).copied().unwrap_or_default())
-        });
-        let is_computing = used.sum::<u64>() >= BUSY_TICKS_MIN;
-        self.ticks_by_pid = ticks_by_pid;
-        is_computing
+    fn advance(&mut self, ticks_by_pid: BTreeMap<u32, u64>) -> u64 {
+        let earlier = std::mem::replace(&mut self.0, ticks_by_pid);
+        let used = |(pid, ticks): (&u32, &u64)| {
+            ticks.saturating_sub(earlier.get(pid).copied().unwrap_or_default())
+        };
+        self.0.iter().map(used).sum()
     }
 }
 
@@ -141,12 +154,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn load_of_a_shared_gpu_counts_only_while_the_shells_processes_compute() {
-        let mut history = LoadHistory::default();
-        assert!(!history.is_computing(BTreeMap::new()), "it has no process on the device");
-        assert!(history.is_computing(BTreeMap::from([(7, 300)])));
-        assert!(!history.is_computing(BTreeMap::from([(7, 301)])), "it only holds memory");
-        assert!(history.is_computing(BTreeMap::from([(7, 390)])));
+    fn only_cpu_time_since_the_last_check_counts() {
+        let mut times = CpuTimes::default();
+        assert_eq!(times.advance(BTreeMap::new()), 0);
+        assert_eq!(times.advance(BTreeMap::from([(7, 300)])), 300);
+        assert_eq!(times.advance(BTreeMap::from([(7, 301), (8, 2)])), 3);
+        assert_eq!(times.advance(BTreeMap::from([(8, 90)])), 88);
     }
 
     #[test]

@@ -12,7 +12,7 @@ use runyard_blobs::files::{
 };
 use runyard_support::error_chain;
 
-use super::manifest::{FileVersion, FolderManifest, MANIFEST_FILE};
+use super::manifest::{FileVersion, FolderManifest, MANIFEST_FILE, stored_output_path};
 use super::names::FileRole;
 use super::tracker::FolderSnapshot;
 use crate::checkpoints::pin::PinnedCheckpoint;
@@ -28,6 +28,7 @@ pub(super) struct CapturedSnapshot {
     pub(super) listing: FileListing,
     pub(super) manifest: FolderManifest,
     linked: Vec<(String, FileVersion)>,
+    copy_all: bool,
 }
 
 impl CapturedSnapshot {
@@ -47,7 +48,7 @@ impl CapturedSnapshot {
             .and_then(|dir| runyard_blobs::files::scan_paths(dir, &[], ScanLimits::default()))
             .map_err(io_error)?;
         let manifest = snapshot.manifest.clone();
-        let mut captured = Self { capture_dir, listing, manifest, linked: Vec::new() };
+        let mut captured = Self { capture_dir, listing, manifest, linked: Vec::new(), copy_all };
 
         let owner = root.stat(&RelPath::default()).map_err(io_error)?.st_uid;
         for (path, role) in &snapshot.changed {
@@ -62,7 +63,10 @@ impl CapturedSnapshot {
                 if meta.nlink() > 1 && meta.uid() != owner {
                     return Err(io_error(FileError::HardLink(path.clone())));
                 }
-                if meta.is_file() && captured.add(root, path, *role, &source, copy_all)? {
+                if let Some(version) = snapshot.manifest.files.get(path)
+                    && meta.is_file()
+                    && captured.add(root, path, path, *version, *role, &source)?
+                {
                     continue;
                 }
             }
@@ -79,30 +83,51 @@ impl CapturedSnapshot {
         }
 
         captured.manifest.normalize();
-        fs::write(
-            captured.capture_dir.path().join(MANIFEST_FILE),
-            serde_json::to_vec(&captured.manifest)?,
-        )?;
-        let executable = false;
-        captured.add_to_listing(MANIFEST_FILE, executable)?;
         Ok(Some(captured))
     }
 
-    /// Links or copies one file. Returns `false` if it is no longer the scanned version.
+    /// Captures the output file at `path` in `work`. Returns `false` if it is no longer `version`, or
+    /// cannot be stored, which the stage's end reports.
+    pub(super) fn add_output(
+        &mut self,
+        work: &RootDir,
+        path: &RelPath,
+        version: FileVersion,
+        role: FileRole,
+    ) -> io::Result<bool> {
+        let (Ok(source), Ok(root)) = (work.open_entry(path), work.stat(&RelPath::default())) else {
+            return Ok(false);
+        };
+        let meta = source.metadata()?;
+        // A stage could hard-link a file that it cannot read into its output.
+        if !meta.is_file() || meta.nlink() > 1 && meta.uid() != root.st_uid {
+            return Ok(false);
+        }
+        self.add(work, path.as_str(), &stored_output_path(path.as_str()), version, role, &source)
+    }
+
+    /// Adds the manifest, after which nothing else may be added.
+    pub(super) fn finish(&mut self) -> io::Result<()> {
+        fs::write(self.capture_dir.path().join(MANIFEST_FILE), serde_json::to_vec(&self.manifest)?)?;
+        let executable = false;
+        self.add_to_listing(MANIFEST_FILE, executable)
+    }
+
+    /// Links or copies one file to `stored_path`. Returns `false` if it is no longer `version`.
     fn add(
         &mut self,
         root: &RootDir,
         path: &str,
+        stored_path: &str,
+        version: FileVersion,
         role: FileRole,
         source: &std::fs::File,
-        copy_all: bool,
     ) -> io::Result<bool> {
-        let Some(version) = self.manifest.files.get(path).copied() else { return Ok(false) };
-        let destination = self.capture_dir.path().join(path);
+        let destination = self.capture_dir.path().join(stored_path);
         let meta = source.metadata()?;
         destination.parent().map(fs::create_dir_all).transpose()?;
 
-        let is_linked = !copy_all
+        let is_linked = !self.copy_all
             && role != FileRole::Log
             && version.size > COPY_BYTES_MAX
             && std::fs::hard_link(root.proc_fd_path().join(path), &destination).is_ok();
@@ -121,8 +146,8 @@ impl CapturedSnapshot {
         };
 
         if is_intact {
-            self.linked.extend(is_linked.then(|| (path.to_owned(), version)));
-            self.add_to_listing(path, meta.permissions().mode() & 0o100 != 0)?;
+            self.linked.extend(is_linked.then(|| (stored_path.to_owned(), version)));
+            self.add_to_listing(stored_path, meta.permissions().mode() & 0o100 != 0)?;
         }
         Ok(is_intact)
     }

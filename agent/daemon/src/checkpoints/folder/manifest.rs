@@ -13,6 +13,11 @@ use super::names::parent;
 /// The manifest's name in the tree. Scans skip hidden names, so no stage's file collides with it.
 pub(super) const MANIFEST_FILE: &str = ".runyard-checkpoint";
 
+/// Returns where a snapshot's tree has the output file at `path` in the working directory.
+pub(super) fn stored_output_path(path: &str) -> String {
+    format!(".runyard-outputs/{path}")
+}
+
 /// Identifies the content of a file. A restored file keeps its version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct FileVersion {
@@ -36,6 +41,17 @@ pub(super) struct SavedLink {
     pub(super) modified_ns: i64,
 }
 
+/// What a worker had written to its outputs, outside the checkpoint directory. Paths are relative to
+/// the working directory.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct SavedOutputs {
+    pub(super) rank: u32,
+    pub(super) files: BTreeMap<String, FileVersion>,
+    /// The final target of each symlink.
+    pub(super) links: BTreeMap<String, String>,
+}
+
 /// The files that one save writes, in order: the [shape](super::names::path_shape) and size of
 /// each.
 pub(super) type SavePattern = Vec<(String, u64)>;
@@ -52,9 +68,7 @@ pub(super) struct FolderManifest {
     pub(super) removed: BTreeMap<String, u64>,
     /// What the last save wrote, by the shape of its step directory; under `""` for other files.
     pub(super) patterns: BTreeMap<String, SavePattern>,
-    /// Files of the stage's outputs that are not in the snapshot, by their paths in the working directory.
-    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    pub(super) unsaved_outputs: BTreeSet<String>,
+    pub(super) outputs: SavedOutputs,
     /// The files that this worker restored from another worker's part, and has not changed.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) copies: BTreeSet<String>,
@@ -101,7 +115,6 @@ impl FolderManifest {
 
         if let Some((_, local_part)) = parts.last() {
             merged.patterns.clone_from(&local_part.patterns);
-            merged.unsaved_outputs.clone_from(&local_part.unsaved_outputs);
         }
         merged.normalize();
         (merged, sources)

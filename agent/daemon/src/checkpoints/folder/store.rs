@@ -8,13 +8,15 @@ use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
 use runyard_blobs::files::{FileListing, RootDir};
-use runyard_blobs::tree::{TreeBuilder, TreeError};
+use runyard_blobs::tree::{TreeBuilder, TreeError, TreeFile};
 use runyard_blobs::{
     Downloader, PublishedTree, RelPath, RemoteStore, TransferError, Tree, Uploader,
 };
+use runyard_proto::agent::WorkerSpec;
+use runyard_transport::task::blocking;
 use runyard_types::Digest;
 
-use super::manifest::{FolderManifest, MANIFEST_FILE, ancestors};
+use super::manifest::{FolderManifest, MANIFEST_FILE, SavedOutputs, ancestors, stored_output_path};
 use super::shards::{SelectedFiles, ShardRule};
 
 /// The directory into which manifests are downloaded, within the worker's directory.
@@ -35,10 +37,11 @@ pub(super) async fn load(
     downloader: &Downloader,
     roots: &[Digest],
     shards: &ShardRule,
+    spec: &WorkerSpec,
     worker_dir: &Path,
 ) -> Result<Option<StoredSnapshot>, TransferError> {
     let mut trees = Vec::new();
-    let mut parts = Vec::new();
+    let mut parts: Vec<(String, FolderManifest)> = Vec::new();
     let scratch = worker_dir.join(SCRATCH);
     let name = relative(MANIFEST_FILE)?;
     for root in roots {
@@ -59,7 +62,19 @@ pub(super) async fn load(
     }
 
     let content = |index: usize, path: &str| Some(trees[index].file(&relative(path).ok()?)?.chunks);
-    let SelectedFiles { manifest, sources, conflict } = shards.select(&parts, content);
+    let SelectedFiles { mut manifest, mut sources, conflict } = shards.select(&parts, content);
+
+    // A worker continues its own outputs, and those of ranks that a smaller gang lacks. For equal
+    // paths, the lowest rank wins.
+    let mut outputs: Vec<_> = parts.iter().map(|(_, part)| &part.outputs).enumerate().collect();
+    outputs.retain(|(_, saved)| saved.rank % spec.nnodes.max(1) == spec.rank);
+    outputs.sort_by_key(|(_, saved)| std::cmp::Reverse(saved.rank));
+    for (index, saved) in outputs {
+        sources.extend(saved.files.keys().map(|path| (stored_output_path(path), index)));
+        manifest.outputs.files.extend(saved.files.clone());
+        manifest.outputs.links.extend(saved.links.clone());
+    }
+
     let mut files = Vec::new();
     for (path, index) in sources {
         let file = trees[index].file(&relative(&path)?);
@@ -68,7 +83,6 @@ pub(super) async fn load(
 
     let Some(mut tree) = trees.pop() else { return Ok(None) };
     tree.files = files;
-    tree.dirs = manifest.dirs.iter().map(|dir| relative(dir)).collect::<Result<_, _>>()?;
     Ok(Some(StoredSnapshot { tree: downloader.expand(tree).await?, manifest, conflict }))
 }
 
@@ -88,8 +102,9 @@ pub(super) async fn store(
     let mut builder = TreeBuilder::new();
     let mut reused = Vec::new();
     published.bytes = 0;
-    for path in manifest.files.keys().map(String::as_str).chain([MANIFEST_FILE]) {
-        let path = relative(path)?;
+    let outputs = manifest.outputs.files.keys().map(|path| stored_output_path(path));
+    for path in manifest.files.keys().cloned().chain(outputs).chain([MANIFEST_FILE.to_owned()]) {
+        let path = relative(&path)?;
         let unchanged = if uploaded.file(&path).is_none() {
             previous.and_then(|tree| tree.file(&path))
         } else {
@@ -116,9 +131,55 @@ pub(super) async fn store(
     Ok(published)
 }
 
+/// Downloads the entries of `manifest` into `folder`. `stored_path` gives a file's path in `tree`.
+pub(super) async fn download(
+    downloader: &Downloader,
+    tree: &Tree,
+    manifest: FolderManifest,
+    stored_path: fn(&str) -> String,
+    folder: &Path,
+) -> Result<(), TransferError> {
+    let mut files = Vec::new();
+    for path in manifest.files.keys() {
+        let file = tree.file(&relative(&stored_path(path))?).ok_or_else(|| malformed(tree.root))?;
+        files.push(TreeFile { path: relative(path)?, ..file.clone() });
+    }
+    let dirs = manifest.dirs.iter().map(|dir| relative(dir)).collect::<Result<_, _>>()?;
+
+    let destination = folder.to_owned();
+    let clear = move || remove_replaced_files(&destination, &manifest).map(|()| manifest);
+    let manifest = blocking(clear).await.map_err(|_| TransferError::Aborted)??;
+    let files: Vec<&TreeFile> = files.iter().collect();
+    downloader.fetch_files(&files, dirs, folder).await?;
+
+    let folder = folder.to_owned();
+    let finish = move || restore_metadata(&folder, &manifest);
+    blocking(finish).await.map_err(|_| TransferError::Aborted)?
+}
+
+/// Downloads a snapshot's outputs into the working directory `work`.
+pub(super) async fn download_outputs(
+    downloader: &Downloader,
+    tree: &Tree,
+    outputs: &SavedOutputs,
+    work: &Path,
+) -> Result<(), TransferError> {
+    let mut manifest = FolderManifest { files: outputs.files.clone(), ..Default::default() };
+    manifest.dirs.extend(outputs.links.keys().flat_map(|path| ancestors(path).skip(1)).map(str::to_owned));
+    manifest.normalize();
+    download(downloader, tree, manifest, stored_output_path, work).await?;
+
+    let root = RootDir::open(work)?;
+    for (path, target) in &outputs.links {
+        // This fails if the target is neither in the outputs nor in the checkpoint.
+        let _ = root.create_link(&relative(path)?, &relative(target)?);
+    }
+    Ok(())
+}
+
 /// Removes the files in `folder` that a snapshot replaces. There are some if the directory holds an
 /// input or the code.
-pub(super) fn remove_replaced_files(
+fn remove_replaced_files(
     folder: &Path,
     manifest: &FolderManifest,
 ) -> Result<(), TransferError> {
@@ -132,7 +193,7 @@ pub(super) fn remove_replaced_files(
 
 /// Creates the links of a downloaded snapshot and sets its modification times. Frameworks use them
 /// to find the newest checkpoint and to delete the oldest.
-pub(super) fn restore_metadata(
+fn restore_metadata(
     folder: &Path,
     manifest: &FolderManifest,
 ) -> Result<(), TransferError> {

@@ -25,14 +25,15 @@ pub(super) async fn publish(
     let label = format!("checkpoint {step}");
     let remote = ctx.blobs.remote_store();
     let downloader = ctx.blobs.downloader(&label);
-    let worker_dir = ctx.worker_dir.clone();
+    let (spec, worker_dir) = (ctx.spec(), ctx.worker_dir.clone());
     let (listing, manifest) = (captured.listing.clone(), captured.manifest.clone());
     let warning = UploadFailureReporter::new(ctx, step);
     let previous_lost = Arc::new(OnceLock::new());
     let lost_flag = previous_lost.clone();
 
     let publish = async move |uploader: Uploader| {
-        let stored = match store::load(&downloader, &previous_roots, &shards, &worker_dir).await {
+        let loaded = store::load(&downloader, &previous_roots, &shards, &spec, &worker_dir).await;
+        let stored = match loaded {
             Ok(previous) => {
                 let previous = previous.map(|previous| previous.tree);
                 store::store(&remote, uploader, &downloader, listing, &manifest, previous.as_ref())

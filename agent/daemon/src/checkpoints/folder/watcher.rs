@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use runyard_blobs::RelPath;
+use runyard_blobs::files::RootDir;
 use runyard_proto::agent::{CheckpointStatus, SavedCheckpoint};
 use runyard_runtime::ExitReason;
 use runyard_support::{error_chain, wall_ms};
@@ -18,8 +19,8 @@ use serde::{Deserialize, Serialize};
 
 use super::RestoredSnapshot;
 use super::capture::CapturedSnapshot;
-use super::lost_outputs::unsaved_outputs;
 use super::manifest::FolderManifest;
+use super::outputs::{self, FileVersions, OutputSource};
 use super::scan::{FolderScan, FolderScanner};
 use super::shards::ShardRule;
 use super::tracker::{FolderSnapshot, FolderTracker, GangPosition, IncompleteSave};
@@ -52,6 +53,9 @@ struct SnapshotIndex {
     shards: ShardRule,
     /// The step, root, size and time of the latest snapshots, oldest first.
     saved: Vec<(String, Digest, u64, u64)>,
+    /// See [`OutputSource::initial`].
+    #[serde(default)]
+    initial_outputs: FileVersions,
 }
 
 /// Saves snapshots of one worker's checkpoint directory.
@@ -77,15 +81,23 @@ pub(crate) struct FolderWatcher {
 }
 
 impl FolderWatcher {
-    /// Starts watching before the stage starts.
+    /// Starts watching before the stage starts. Blocks.
     pub(in crate::checkpoints) fn begin(
         ctx: &CheckpointContext,
         path: RelPath,
         restored: RestoredSnapshot,
     ) -> Self {
-        let index =
-            SnapshotIndex { roots: restored.roots, shards: restored.shards, saved: Vec::new() };
-        let watcher = Self::new(ctx, path, index, restored.manifest);
+        let RestoredSnapshot { roots, shards, manifest } = restored;
+        let mut paths = ctx.worker.output_files(&ctx.paths);
+        let saved = &manifest.outputs;
+        paths.retain(|path| {
+            !saved.files.contains_key(path.as_str()) && !saved.links.contains_key(path.as_str())
+        });
+        let work = RootDir::open(&ctx.work_dir);
+        let initial_outputs = work.map(|work| outputs::versions(&work, &paths)).unwrap_or_default();
+
+        let index = SnapshotIndex { roots, shards, saved: Vec::new(), initial_outputs };
+        let watcher = Self::new(ctx, path, index, manifest);
         watcher.persist(&ctx.worker_dir);
         watcher
     }
@@ -208,19 +220,19 @@ impl FolderWatcher {
     async fn upload(
         &mut self,
         ctx: &Arc<CheckpointContext>,
-        mut snapshot: FolderSnapshot,
+        snapshot: FolderSnapshot,
     ) -> Result<bool, WorkerFailure> {
         let step = snapshot.step.clone();
         let saved_ms = snapshot.saved_ms;
         let scanner = self.scanner.clone();
         let capturing = ctx.clone();
         let previous = self.tracker.saved_manifest().clone();
-        let copy_all = self.copy_all;
+        let (copy_all, initial) = (self.copy_all, self.index.initial_outputs.clone());
         let captured = blocking(move || {
-            snapshot.manifest.unsaved_outputs = unsaved_outputs(&capturing);
             let root = scanner.lock().unwrap_or_else(PoisonError::into_inner).open();
             let root = root.map_err(|error| WorkerFailure::user_failure(error_chain(&error)))?;
             CapturedSnapshot::new(&root, &snapshot, &previous, &capturing.worker_dir, copy_all)
+                .and_then(|it| it.map(|it| add_outputs(&capturing, it, &initial, &previous)).transpose())
                 .map_err(|error| WorkerFailure::system_error_from(&error))
         });
         let Some(captured) = captured.await?? else { return Ok(false) };
@@ -320,6 +332,21 @@ impl FolderWatcher {
     pub(in crate::checkpoints) fn final_warning(&self) -> Option<String> {
         self.failure.as_ref().map(|(reason, _)| reason.clone())
     }
+}
+
+/// Completes a snapshot with the worker's outputs. Blocks.
+fn add_outputs(
+    ctx: &CheckpointContext,
+    mut snapshot: CapturedSnapshot,
+    initial: &FileVersions,
+    previous: &FolderManifest,
+) -> std::io::Result<CapturedSnapshot> {
+    let work = RootDir::open(&ctx.work_dir).map_err(std::io::Error::other)?;
+    let list = || ctx.worker.output_files(&ctx.paths);
+    let source = OutputSource { work: &work, list: &list, initial, previous: &previous.outputs };
+    source.capture(&mut snapshot, writer_state(ctx))?;
+    snapshot.manifest.outputs.rank = ctx.spec().rank;
+    snapshot.finish().map(|()| snapshot)
 }
 
 fn gang_position(ctx: &CheckpointContext) -> GangPosition {

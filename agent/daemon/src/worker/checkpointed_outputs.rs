@@ -1,4 +1,4 @@
-//! Lists the files of a running stage's outputs that its checkpoints do not hold.
+//! Lists the files of a running stage's outputs that are saved beside its checkpoint directory.
 
 use std::path::Path;
 
@@ -6,25 +6,22 @@ use runyard_blobs::RelPath;
 use runyard_blobs::files::{ExcludeFilter, RootDir};
 use runyard_proto::agent::WorkerSpec;
 
-use super::file_walk::{path_below, walk};
+use super::file_walk::{ENTRIES_MAX, path_below, walk};
 use super::input_plan::destination_of;
 use super::output_files;
 
-/// The most entries that are visited for one checkpoint.
-const VISITED_MAX: usize = 10_000;
-
 /// Returns the paths in `work` of the outputs' files that are outside the checkpoint directory and the
-/// inputs, the shallowest of each output first. Blocks.
+/// mounts, each once. Blocks.
 pub(super) fn list(spec: &WorkerSpec, work: &Path) -> Vec<RelPath> {
     let Ok(root) = RootDir::open(work) else { return Vec::new() };
     let checkpoint_dir = spec.checkpoints.as_ref().and_then(|rule| RelPath::parse(&rule.path).ok());
-    let inputs = spec.inputs.iter().filter_map(|input| destination_of(input).ok());
-    let restored: Vec<RelPath> = inputs.chain(checkpoint_dir).collect();
+    let mounts = spec.inputs.iter().filter(|input| !input.mount.is_empty());
+    let mounts = mounts.filter_map(|input| destination_of(input).ok());
+    let restored: Vec<RelPath> = mounts.chain(checkpoint_dir).collect();
     let is_restored =
         |path: &RelPath| restored.iter().any(|dir| dir == path || path_below(dir, path).is_some());
 
     let mut files = Vec::new();
-    let mut visits_left = VISITED_MAX;
     for output in &spec.outputs {
         // An invalid output fails the stage at its end.
         let Ok(filter) = ExcludeFilter::new(&output.exclude) else { continue };
@@ -35,8 +32,7 @@ pub(super) fn list(spec: &WorkerSpec, work: &Path) -> Vec<RelPath> {
                 files.push(entry.clone());
                 continue;
             }
-            walk(&root, entry, visits_left, |visited| {
-                visits_left -= 1;
+            walk(&root, entry, ENTRIES_MAX, |visited| {
                 let name = path_below(&found.base, &visited.path).unwrap_or_default();
                 let is_wanted =
                     !is_restored(&visited.path) && !filter.excludes(name, visited.is_dir);
@@ -45,6 +41,8 @@ pub(super) fn list(spec: &WorkerSpec, work: &Path) -> Vec<RelPath> {
             });
         }
     }
+    files.sort();
+    files.dedup();
     files
 }
 
