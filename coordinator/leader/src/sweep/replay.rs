@@ -46,7 +46,9 @@ pub(super) fn cache_key(
     // The sweep task has no hyperparameter values, so the templates and `args:` count too.
     let env = own_variables(&TaskEnv { state, run, stage, task }).ok()?;
     let key_with = |code: &BTreeMap<String, String>| {
-        let stage_key = content_key::components(run, stage, task, &task.inputs, &env, code).key();
+        let components = content_key::components(run, stage, task, &task.inputs, &env, code);
+        // Merging changes no score, and each trial has a key of its own.
+        let stage_key = components.without_merged_outputs().key();
         // These are added only where they are used, so that the keys of other sweeps stay valid.
         let stage_key = match stage.if_false.len() {
             0 => stage_key,
