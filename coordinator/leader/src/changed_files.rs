@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use runyard_pipeline::named_files::is_script;
+use runyard_pipeline::output_path::{OutputMatcher, clears_matches};
 use runyard_pipeline::{PathPatterns, PatternDialect, Pipeline, Stage};
 use runyard_proto::v1::CodeFile;
 use runyard_types::FrozenText::FileSource;
@@ -128,6 +129,8 @@ impl ChangedFiles {
 fn incidental_files<'a>(pipeline: &'a Pipeline, stage: &'a Stage) -> impl Fn(&str) -> bool {
     let tests = pipeline.stages.iter().filter_map(|it| it.test.as_ref());
     let tests: Vec<PathPatterns> = tests.map(test_file_patterns).collect();
+    let patterns = stage.outputs.values().filter(|output| clears_matches(&output.path));
+    let patterns: Vec<_> = patterns.map(|output| OutputMatcher::new(&output.path)).collect();
 
     move |path: &str| {
         let name = path.rsplit('/').next().unwrap_or_default().to_ascii_lowercase();
@@ -137,6 +140,7 @@ fn incidental_files<'a>(pipeline: &'a Pipeline, stage: &'a Stage) -> impl Fn(&st
             || tests.iter().any(|files| files.matches(path))
             || pipeline.stages.iter().any(|it| is_example(it, path))
             || stage.outputs.values().any(|output| Path::new(path).starts_with(&output.path))
+            || patterns.iter().any(|pattern| pattern.covers(path))
     }
 }
 

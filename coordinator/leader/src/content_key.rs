@@ -543,6 +543,9 @@ pub fn components(
             components
                 .insert(format!("`exclude` of output {name}"), format!("{:?}", output.exclude));
         }
+        if output.takes_folder {
+            components.insert(format!("`with-folder` of output {name}"), true.to_string());
+        }
     }
     if let Some(results) = results {
         components.insert("the results' files".to_owned(), format!("{:?}", results.files));

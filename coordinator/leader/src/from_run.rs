@@ -10,7 +10,7 @@ mod tests;
 use std::collections::BTreeMap;
 
 use runyard_pipeline::{FromRun, PythonSource, RemoteSource, Source, Stage};
-use runyard_pipeline::{StageRole, can_hide_failure};
+use runyard_pipeline::{StageRole, can_hide_failure, variable_suffix};
 use runyard_proto::v1::CodeFile;
 use runyard_state::State;
 use runyard_state::entity::{Attempt, ResolvedInput, ResolvedSource, Run, Task, TaskState};
@@ -77,12 +77,14 @@ impl<'a> AdhocTask<'a> {
         Ok(Self { run, stage, task, attempt })
     }
 
-    /// Names what `wanted` has otherwise than this task had. The arguments list the files of both snapshots.
+    /// Names what `wanted` has otherwise than this task had. The arguments list the files of both snapshots,
+    /// and of an input's tree.
     pub fn differences(
         &self,
         wanted: WantedWork<'_>,
         snapshot: &[CodeFile],
         own_snapshot: &[CodeFile],
+        list_tree: &dyn Fn(Digest) -> Option<Vec<CodeFile>>,
     ) -> Vec<String> {
         // Rewrite this task in the terms of the pipeline, wherever those mean the same.
         let mut stage = Stage { outputs: wanted.stage.outputs.clone(), ..self.stage.clone() };
@@ -95,8 +97,14 @@ impl<'a> AdhocTask<'a> {
             stage.secrets.insert(name.clone());
         }
 
-        for input in wanted.inputs.iter().filter(|it| self.has_read(wanted.stage, it)) {
+        let is_known = |input: &&ResolvedInput| {
+            self.task.inputs.iter().all(|own| own.name != input.name)
+                && (self.has_read(wanted.stage, input) || is_copy(input, own_snapshot, list_tree))
+        };
+        for input in wanted.inputs.iter().filter(is_known) {
             inputs.push(input.clone());
+            let commit = format!("RUNYARD_COMMIT_{}", variable_suffix(&input.name));
+            variables.extend(wanted.variables.get(&commit).cloned().map(|it| (commit, it)));
             let declared =
                 wanted.stage.inputs.iter().filter(|(name, _)| name.as_str() == input.name);
             stage.inputs.extend(declared.map(|(name, it)| (name.clone(), it.clone())));
@@ -140,9 +148,6 @@ impl<'a> AdhocTask<'a> {
     /// Returns whether this task read exactly what `input` of `stage` holds, without declaring it.
     fn has_read(&self, stage: &Stage, input: &ResolvedInput) -> bool {
         let Some(reads) = &self.task.result.reads else { return false };
-        if self.task.inputs.iter().any(|own| own.name == input.name) {
-            return false;
-        }
         let mut declared = stage.inputs.iter().filter(|(name, _)| name.as_str() == input.name);
         match declared.next().map(|(_, it)| (&it.source, &input.source)) {
             Some((Source::Remote(RemoteSource::HuggingFace { repo, revision, .. }), _)) => {
@@ -166,6 +171,29 @@ impl<'a> AdhocTask<'a> {
         let is_shared = |it: &CodeFile| it.path == IGNORE_FILE || files.get(&it.path) == Some(&it);
         may_take_adhoc_result(state, reader, stage, self.run, own_snapshot.iter().all(is_shared))
     }
+}
+
+/// Returns whether `input` has just the files that `snapshot` has at its place, as a dataset does that
+/// `init` made of them.
+fn is_copy(
+    input: &ResolvedInput,
+    snapshot: &[CodeFile],
+    list_tree: &dyn Fn(Digest) -> Option<Vec<CodeFile>>,
+) -> bool {
+    let (ResolvedSource::Tree(root), Some(place)) = (&input.source, &input.workspace_path) else {
+        return false;
+    };
+    let folder = format!("{place}/");
+    let own = BTreeMap::from_iter(snapshot.iter().filter_map(|file| {
+        let name = file.path.rsplit('/').next();
+        let path = if file.path == *place { name } else { file.path.strip_prefix(&folder) };
+        Some((path?, &file.chunks))
+    }));
+    let is_same = |files: Vec<CodeFile>| {
+        files.len() == own.len()
+            && files.iter().all(|file| own.get(file.path.as_str()) == Some(&&file.chunks))
+    };
+    !own.is_empty() && list_tree(*root).is_some_and(is_same)
 }
 
 /// Returns whether an ad hoc command and a stage's command differ only in what `init` adds.

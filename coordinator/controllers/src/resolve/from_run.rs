@@ -3,7 +3,7 @@
 use runyard_blobs::BlobStore;
 use runyard_leader::content_key::list_snapshot_files;
 use runyard_leader::from_run::{AdhocTask, OutputSource, WantedWork, select_written_files};
-use runyard_pipeline::Output;
+use runyard_pipeline::{Output, Stage};
 use runyard_proto::unkept_notice;
 use runyard_proto::v1::CodeFile;
 use runyard_stage_cache::StageCacheEntry;
@@ -32,7 +32,8 @@ pub(super) fn find(
     let own_snapshot = files_of(adhoc.run)?;
     let snapshot = planned.map_or_else(|| files_of(run), |files| Ok(files.to_vec()))?;
 
-    let changes = adhoc.differences(wanted, &snapshot, &own_snapshot);
+    let list_tree = |root| list_snapshot_files(store, &run.project, root).ok();
+    let changes = adhoc.differences(wanted, &snapshot, &own_snapshot, &list_tree);
     if !changes.is_empty() {
         return Err(super::describe_changes(&changes));
     }
@@ -46,7 +47,7 @@ pub(super) fn find(
     result.warning = unkept_notice::remove(&result.warning).unwrap_or(result.warning);
     result.outputs.clear();
     for (name, output) in &stage.outputs {
-        result.outputs.insert(name.to_string(), output_tree(store, state, &adhoc, output)?);
+        result.outputs.insert(name.to_string(), output_tree(store, state, &adhoc, stage, output)?);
     }
     Ok(StageCacheEntry::new(state, (adhoc.run, adhoc.task, adhoc.attempt), result))
 }
@@ -56,6 +57,7 @@ fn output_tree(
     store: &BlobStore,
     state: &State,
     adhoc: &AdhocTask<'_>,
+    stage: &Stage,
     output: &Output,
 ) -> Result<OutputRoot, String> {
     const GONE: &str = "its files are no longer stored";
@@ -64,7 +66,7 @@ fn output_tree(
         OutputSource::Tree(tree) => OutputRoot { kind, ..tree.clone() },
         OutputSource::WrittenFiles(root) => {
             let written = store.listing(project, root).map_err(|_| GONE)?;
-            let selected = select_written_files(written, output)
+            let selected = select_written_files(written, stage, output)
                 .ok_or_else(|| format!("it wrote nothing to `{}`", output.path))?;
             let (bytes, files) = (selected.bytes(), selected.files.len() as u64);
             let root = store.merge_listings(project, &[selected]).map_err(|it| it.to_string())?;

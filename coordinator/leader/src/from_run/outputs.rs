@@ -1,10 +1,12 @@
 //! Finds a stage's outputs among the files that an ad hoc run has left.
 
+use std::collections::BTreeSet;
+
 use runyard_blobs::RelPath;
 use runyard_blobs::files::ExcludeFilter;
 use runyard_blobs::tree::TreeListing;
-use runyard_pipeline::output_path::{OutputMatcher, literal_dir};
-use runyard_pipeline::{Collect, Output};
+use runyard_pipeline::output_path::{OutputMatcher, literal_dir, path_in_folder};
+use runyard_pipeline::{Collect, Output, Stage, fresh_paths};
 use runyard_proto::unkept_notice::UNDECLARED_FILES;
 use runyard_state::State;
 use runyard_state::entity::{OutputRoot, RetainedData};
@@ -45,6 +47,7 @@ impl<'a> AdhocTask<'a> {
         if !self.stage.outputs.is_empty() || output.from == Collect::All {
             let is_same = |own: &Output| {
                 (&own.path, &own.exclude, own.from) == (&output.path, &output.exclude, output.from)
+                    && !output.takes_folder
             };
             let own = self.stage.outputs.iter().find(|(_, own)| is_same(own));
             let tree = own.and_then(|(name, _)| result.outputs.get(name.as_str()));
@@ -65,9 +68,13 @@ impl<'a> AdhocTask<'a> {
     }
 }
 
-/// Returns the tree that an agent would have stored as `output`, in a working directory with the
-/// `written` files. Returns `None` if that has no file.
-pub fn select_written_files(mut written: TreeListing, output: &Output) -> Option<TreeListing> {
+/// Returns the tree that an agent would have stored as `output` of `stage`, in a working directory
+/// with the `written` files. Returns `None` if that has no file.
+pub fn select_written_files(
+    mut written: TreeListing,
+    stage: &Stage,
+    output: &Output,
+) -> Option<TreeListing> {
     let path = RelPath::parse(&output.path).ok()?;
     let (matcher, excluded) =
         (OutputMatcher::new(path.as_str()), ExcludeFilter::new(&output.exclude).ok()?);
@@ -80,13 +87,17 @@ pub fn select_written_files(mut written: TreeListing, output: &Output) -> Option
     };
     let prefix = if base.is_empty() { String::new() } else { format!("{base}/") };
 
+    let kept_paths = fresh_paths(stage);
+    let kept = Vec::from_iter(kept_paths.iter().map(|path| OutputMatcher::new(path)));
+    let has_match = written.files.iter().any(|file| matcher.covers(file.path.as_str()));
+    let beside = written.files.iter().filter(|it| output.takes_folder && has_match && it.size > 0);
+    let beside = beside.map(|file| file.path.to_string()).filter(|file| {
+        path_in_folder(base, file).is_some() && !kept.iter().any(|it| it.covers(file))
+    });
+    let beside = BTreeSet::from_iter(beside);
     written.retain_files(|file| {
-        file.strip_prefix(&prefix).is_some_and(|inner| {
-            let mut dirs = inner.match_indices('/').map(|(end, _)| &inner[..end]);
-            let is_excluded =
-                excluded.excludes(inner, false) || dirs.any(|dir| excluded.excludes(dir, true));
-            matcher.covers(file) && !is_excluded
-        })
+        (matcher.covers(file) || beside.contains(file))
+            && file.strip_prefix(&prefix).is_some_and(|inner| !excluded.excludes_file(inner))
     });
 
     let strip_base = |path: &mut RelPath| {

@@ -86,7 +86,7 @@ fn differences_with(adhoc: &str, pipeline: &str, files: &str, inputs: &[Resolved
     let mut own = adhoc.task.clone();
     own.result = TaskResult { reads: Some(Box::new(reads)), ..TaskResult::default() }.into();
     let adhoc = AdhocTask { task: &own, ..adhoc };
-    adhoc.differences(wanted, &files, &snapshot("train.py=1 README.md=1")).join(", ")
+    adhoc.differences(wanted, &files, &snapshot("train.py=1 README.md=1"), &|_| None).join(", ")
 }
 
 #[test]
@@ -207,7 +207,7 @@ fn incomplete_files_are_no_output() {
 fn written_files_are_stored_relative_to_the_outputs_directory() {
     let path = |text: &str| RelPath::parse(text).expect("a path");
     let chunks = ContentRef::from_chunks(&[], &mut Vec::new()).expect("is empty");
-    let file = |text| TreeFile { path: path(text), executable: false, size: 0, chunks };
+    let file = |text| TreeFile { path: path(text), executable: false, size: 1, chunks };
     let written = TreeListing {
         root: Digest::of(b"root"),
         dirs: ["out", "out/checkpoint-1"].map(path).into(),
@@ -222,13 +222,16 @@ fn written_files_are_stored_relative_to_the_outputs_directory() {
         ("out/test.csv", "test.csv"),
         ("'out/*/m.pt'", "checkpoint-1/m.pt"),
         ("'{m.pkl,s.pkl}*'", "m.pkl"),
+        ("{ path: out/m.pt, with-folder: true }", "m.pt test.csv"),
+        ("{ path: 'out/*.bin', with-folder: true }", ""),
         ("other", ""),
     ] {
         let text = format!(
             "version: 3\nname: t\nstages: {{ a: {{ run: x, outputs: {{ o: {output} }} }} }}"
         );
         let pipeline = runyard_pipeline::parse("runyard.yaml", &text).expect("valid").pipeline;
-        let found = select_written_files(written.clone(), &pipeline.stages[0].outputs["o"]);
+        let stage = &pipeline.stages[0];
+        let found = select_written_files(written.clone(), stage, &stage.outputs["o"]);
         let files = found.iter().flat_map(|tree| &tree.files).map(|file| file.path.as_str());
         assert_eq!(Vec::from_iter(files).join(" "), expected, "{output}");
     }
@@ -248,4 +251,26 @@ fn lineage_names_the_adhoc_run() {
     let made_from = env.state.made_from(&run, &task("t-2/train"));
     assert!(matches!(made_from.as_slice(), [Ancestor::Reused { is_same_work: true, .. }]));
     assert_eq!(made_from[0].to_string(), "reused:t-1/main");
+}
+
+#[test]
+fn dataset_with_the_snapshots_files_is_a_copy() {
+    let own = snapshot("train.py=1 data/a.csv=1 data/b.csv=2");
+    for (place, files, expected) in [
+        ("data", "a.csv=1 b.csv=2", true),
+        ("data/a.csv", "a.csv=1", true),
+        ("data", "a.csv=1", false),
+        ("data", "a.csv=1 b.csv=3", false),
+    ] {
+        let input = ResolvedInput {
+            name: "data".into(),
+            declared_source: "dataset://data".into(),
+            source: ResolvedSource::Tree(Digest::of(b"tree")),
+            workspace_path: Some(place.into()),
+            matrix_dir: None,
+            warning: None,
+            arch: None,
+        };
+        assert_eq!(is_copy(&input, &own, &|_| Some(snapshot(files))), expected, "{files}");
+    }
 }
