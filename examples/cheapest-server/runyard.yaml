@@ -39,6 +39,7 @@ stages:
         --temp 0 --threads 1 --parallel 1 --ctx-size 512 --verbosity 2
       ready: /health
     run: python3 measure.py && mkdir out && cp "$RUNYARD_INPUT_MODELS/$WEIGHTS.gguf" out/model.gguf
+    code: [measure.py, client.py]   # otherwise every file would count as its server's
     outputs: { model: { path: out, type: model } }
     tune:
       method: grid

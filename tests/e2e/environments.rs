@@ -115,7 +115,7 @@ fn setup_py_project_reruns_and_rebuilds_only_for_what_it_depends_on() {
         (plan, line)
     };
     let pipeline = "version: 3\nname: shop\nstages:\n  train: { python: requirements.txt, \
-                    code: ['lib/**'], cache: true, run: python -m shop }\n";
+                    cache: true, run: python -m shop }\n";
     let setup = "from setuptools import setup\nsetup(name='shop', package_dir={'': 'lib'}, \
                  install_requires=open('deps.txt').readlines(), \
                  extras_require={'all': ['shop[web]'], 'web': ['idna'], 'bad': ['six<1']})";
@@ -127,6 +127,7 @@ fn setup_py_project_reruns_and_rebuilds_only_for_what_it_depends_on() {
         ("setup.py", setup),
         ("deps.txt", "six==1.16.0"),
         ("lib/shop.py", code),
+        ("prompt.txt", "Be kind."),
     ]);
     let (plan, line) = run(&[("prompt.txt", "Be brief.")]);
     assert!(line.is_none() && !plan.contains("prompt.txt"), "{plan}");

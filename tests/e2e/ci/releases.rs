@@ -66,7 +66,8 @@ fn rollback_holds_through_collection_and_a_restart_until_the_fix_is_approved() {
     cluster.kill(COORDINATOR);
     cluster.start(COORDINATOR);
 
-    let unrelated = repo.publish(&cluster, "main", &[("README.md", "words\n")]).run();
+    // A new file trains again, so the weights are not the ones that were rolled back.
+    let unrelated = repo.publish(&cluster, "main", &[("notes.txt", "words\n")]).run();
     wait_for_output(&cluster, &["why", &unrelated], "runyard approve");
 
     let fix = repo.publish(&cluster, "main", &[("layers.py", SET_ALIAS)]).run();

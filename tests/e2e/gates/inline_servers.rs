@@ -54,7 +54,7 @@ fn server_has_its_own_gpus_and_shares_the_task_and_its_cache_entry() {
     let cluster = Cluster::builder(BINARY).agents(1).gpus(3).start();
     cluster.set_secret("KEY", "a long enough key");
     let project = project_on(cluster, ROLLOUTS);
-    let first = project.run(&[("model/w", "1"), ("prompts/p", "1")], PASSED);
+    let first = project.run(&[("model/w", "1"), ("prompts/p", "1"), ("unrelated", "")], PASSED);
     let values = &tasks(&first, "work")[0]["values"];
     let (server_gpu, answer) =
         values["answer"].as_str().and_then(|it| it.split_once(' ')).expect("an answer");
@@ -67,7 +67,7 @@ fn server_has_its_own_gpus_and_shares_the_task_and_its_cache_entry() {
 
     let is_cached =
         |files: &[(&str, &str)]| tasks(&project.run(files, PASSED), "work")[0]["cached"] == true;
-    assert!(is_cached(&[("unrelated", "")]));
+    assert!(is_cached(&[("unrelated", "edited")]));
     assert!(!is_cached(&[("serve.sh", &format!("# another server\n{SERVE}"))]));
     assert!(!is_cached(&[(
         "runyard.yaml",
