@@ -14,7 +14,7 @@ triggers: { dataset: [raw, tidy] }
 stages:
   work:
     resources: { cpu: 0.1 }
-    code: [main.sh]
+    code-exclude: [extra.txt]
     inputs: { data: "dataset://raw@latest" }
     outputs: { out: { path: out, register: tidy } }
     run: sh main.sh
@@ -24,7 +24,7 @@ stages:
     env: { CAUSE: "${{ trigger.kind }} ${{ trigger.name }} ${{ trigger.version }} ${{ params.suffix }}" }
 "#;
 
-/// `extra.txt` is outside the stage's `code:`, so it is not in the cache key.
+/// `extra.txt` is under the stage's `code-exclude:`, so it does not count for the cache.
 const MAIN: &str = r#"mkdir out
 cat "$RUNYARD_INPUT_DATA/rows.csv" extra.txt > out/rows.csv
 "#;

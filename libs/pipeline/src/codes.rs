@@ -312,8 +312,8 @@ codes! {
          therefore waits for an operator if both this file and a score have changed.\n\nList scoring code \
          under `test.files`. List the model's code under `code:` of its training or its deploy stage.";
     UnmatchedCodePattern = "RY0519", "`code` pattern matches no file",
-        "Only edits to the files under `code:` run a cached stage again, so a mistyped pattern can restore \
-         an outdated result. Correct the pattern or the ignore rules. Exclude files with `code-exclude:`.";
+        "`code:` names a server's code, and files that count for a stage that does not open them. A mistyped \
+         pattern misses their edits. Correct the pattern or the ignore rules. Exclude files with `code-exclude:`.";
     FileNotInSnapshot = "RY0520", "stage starts without a file that it needs",
         "A stage gets the code snapshot without ignored files, and without the paths to which it writes. \
          Correct the path or the ignore rules, or write the outputs to a directory of their own.";

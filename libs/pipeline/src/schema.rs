@@ -277,7 +277,7 @@ schema_maps! {
         /// Whether stages reuse cached results. Does not apply to exclusive stages. Default: true,
         /// but not for a stage that left no outputs, results or metrics.
         cache: Option<bool>,
-        /// Glob patterns for the files whose changes invalidate the cache. Default: all files.
+        /// The `code` of stages that do not set it.
         code: Option<OneOrMany>,
         /// The `code-exclude` of stages that do not set it.
         code_exclude: Option<OneOrMany>,
@@ -400,10 +400,11 @@ schema_maps! {
         /// An ad hoc run whose result the stage takes without running, as long as it has that run's
         /// files, command, variables, inputs and packages. `runyard init --from-run` writes it.
         from_run: Option<FromRunOr>,
-        /// Glob patterns for the files whose changes invalidate the cache. Default: all files.
+        /// Glob patterns for files whose changes run the stage again, besides those that it opens. For
+        /// a server, they replace the whole snapshot as its code.
         code: Option<OneOrMany>,
-        /// Glob patterns for files that do not count as the stage's code, such as `README.md`. The
-        /// stage still gets them. Requirements, `test.files` and a server's imports always count.
+        /// Glob patterns for files whose changes never run the stage again, even if it opens them.
+        /// Requirements, an evaluation's test and a server's imports always count.
         code_exclude: Option<OneOrMany>,
         /// The Python environment to run the command in. Cannot be combined with `image`. Default:
         /// the software on the host.

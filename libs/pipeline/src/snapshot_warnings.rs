@@ -57,8 +57,8 @@ fn unmatched_patterns(stage: &Stage, paths: &[&str]) -> Vec<String> {
             );
         }
         format!(
-            "the `code:` pattern `{pattern}` matches no file of the code snapshot, so edits there \
-             would not rerun the stage; correct the pattern or the ignore rules"
+            "the `code:` pattern `{pattern}` matches no file of the code snapshot, so it adds \
+             nothing to the stage's code; correct the pattern or the ignore rules"
         )
     }))
 }

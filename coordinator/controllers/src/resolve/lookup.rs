@@ -194,3 +194,83 @@ impl CacheLookup<'_> {
         changes.into_iter().collect()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use runyard_leader::content_key::{components, stage_code_files};
+    use runyard_state::Resolution;
+    use runyard_state::entity::TaskResult;
+    use runyard_test_state::{StateFixture, task};
+    use runyard_types::{OpenedFiles, ProjectName, TaskReads, encode};
+
+    use super::*;
+    use crate::resolve::resolve_all;
+    use crate::testing::{TestPeer, put_files};
+
+    /// Submits a stage with `keys`, in a snapshot with these texts of `lib.py` and `serve.py`.
+    fn submitted(ctx: &ControllerContext, keys: &str, [lib, serve]: [&str; 2]) -> StateFixture {
+        let root = put_files(&ctx.store, &[("a.py", "a"), ("lib.py", lib), ("serve.py", serve)]);
+        let file =
+            format!("version: 3\nname: p\nstages:\n  a: {{ run: x, cache: true, {keys} }}\n");
+        let mut env = StateFixture::new();
+        env.submit_with(&file, |run| run.code_root = Some(root));
+        env
+    }
+
+    fn put_result(ctx: &ControllerContext, key: Digest, attempt: &str, reads: Option<TaskReads>) {
+        let entry = StageCacheEntry {
+            version: 2,
+            attempt: attempt.to_owned(),
+            at_ms: 0,
+            result: TaskResult { reads: reads.map(Box::new), ..TaskResult::default() },
+            used_ms: None,
+            trust: Default::default(),
+            code: None,
+            had_private_caches: true,
+        };
+        let project = ProjectName::default_project();
+        ctx.store.put_stage_cache_entry(&project, &key, &encode(&entry)).expect("written");
+    }
+
+    /// Returns the task's reason. If it runs, it opens `a.py` and `lib.py`, and is named after the latter.
+    fn run(ctx: &ControllerContext, keys: &str, texts: [&str; 2]) -> String {
+        match resolve_all(ctx, &submitted(ctx, keys, texts).state).0.remove(0).1 {
+            Resolution::Restore { reason, .. } => reason.replace("no dependency has changed ", ""),
+            Resolution::Queue { content_key: Some(key), reason, .. } => {
+                let files = Some(OpenedFiles(["a.py", "lib.py"].map(String::from).into()));
+                put_result(ctx, key, texts[0], Some(TaskReads { files, ..TaskReads::default() }));
+                reason
+            }
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[tokio::test]
+    async fn alternating_branches_keep_their_results_while_unopened_files_change() {
+        let peer = TestPeer::new().await;
+        for (keys, texts, reason) in [
+            ("", ["main", "1"], "it has not run before"),
+            ("", ["try", "2"], "changed: file lib.py"),
+            ("", ["main", "3"], "since main"),
+            ("", ["try", "4"], "since try"),
+            ("code-exclude: [lib.py]", ["new", "5"], "since try"),
+            ("code: [serve.py]", ["try", "6"], "changed: file serve.py"),
+        ] {
+            assert_eq!(run(&peer.ctx, keys, texts), reason, "{keys} {texts:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn entry_of_an_earlier_release_is_used_while_its_key_matches() {
+        let peer = TestPeer::new().await;
+        let env = submitted(&peer.ctx, "", ["main", "1"]);
+        let old = env.state.runs.values().next().expect("a run");
+        let (stage, task) = (&old.pipeline.stages[0], &env.state.tasks[&task("p-1/a")]);
+        let files = stage_code_files(&peer.ctx.store, old, stage, None, &[]).expect("read");
+        let key = components(old, stage, task, &[], &Default::default(), &files).key();
+        put_result(&peer.ctx, key, "0.6.0", None);
+
+        assert_eq!(run(&peer.ctx, "", ["try", "1"]), "it has not run before");
+        assert_eq!(run(&peer.ctx, "", ["main", "1"]), "since 0.6.0");
+    }
+}

@@ -112,11 +112,11 @@ pub struct Stage {
     /// The ad hoc run whose result the stage takes, if it would do the same work.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from_run: Option<Box<super::FromRun>>,
-    /// Glob patterns for the snapshot files that count towards the cache key. If empty, all files
-    /// count.
+    /// Glob patterns for the snapshot files that count for the cache even if they are not opened. For
+    /// a revision or an evaluation key, they define the code, which is all files if this is empty.
     #[serde(default)]
     pub code: Vec<String>,
-    /// Glob patterns for the files that do not count, although `code` selects them.
+    /// Glob patterns for the files that do not count, although they are opened or `code` selects them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub code_exclude: Vec<String>,
     /// Where the stage's models go among its code: its `model-dir`, and then the places that a
@@ -464,7 +464,7 @@ impl Stage {
         self.cache && self.kind == StageKind::Task && self.outputs.is_empty() && self.tune.is_none()
     }
 
-    /// Returns whether `code` or `code-exclude` leaves files out of the cache key.
+    /// Returns whether `code` or `code-exclude` leaves files out of the stage's declared code.
     pub fn narrows_code(&self) -> bool {
         !self.code.is_empty() || !self.code_exclude.is_empty()
     }
