@@ -307,7 +307,7 @@ fn start_session(
         health::watch_gpus(devices.clone(), agent.registry.clone(), outbox.clone(), gpus_tx);
     tasks.spawn("telemetry", gpu_monitor);
     tasks.spawn("gpu-shares", worker::watch_gpu_shares(agent.worker_context(), gpus_rx.clone()));
-    tasks.spawn("shell-gpus", worker::watch_shell_gpus(agent.worker_context()));
+    tasks.spawn("shell-load", worker::watch_shell_load(agent.worker_context()));
     tasks.spawn("uses", agent.device_usage_recorder().run());
 
     let cache = agent.cache_context();

@@ -3,6 +3,7 @@
 
 mod adoption;
 mod cache_scope;
+mod checkpointed_outputs;
 mod command_line;
 mod container;
 mod container_cas;
@@ -68,6 +69,7 @@ mod secrets;
 mod shell_activity;
 mod shell_words;
 mod snapshot;
+mod stable_path;
 mod stall_timer;
 mod start;
 mod stop;
@@ -76,7 +78,6 @@ mod streamed_inputs;
 mod supervise;
 mod sync_batcher;
 mod tmp_link;
-mod unsaved_outputs;
 mod watcher;
 
 pub(crate) use adoption::{adopt_all, is_expired};
@@ -101,7 +102,8 @@ pub(crate) use prepare::{prepare, try_prepare_inline};
 pub(crate) use progress::watch_progress;
 pub(crate) use publish::{publish, try_publish_inline};
 pub(crate) use registry::WorkerRegistry;
-pub(crate) use shell_activity::{report_open_session, watch_shell_gpus};
+pub(crate) use shell_activity::{report_open_session, watch_shell_load};
+pub(crate) use stable_path::stable_work_dir;
 pub(crate) use start::start;
 pub(crate) use stop::stop;
 pub(crate) use stray_containers::remove_stray_containers;

@@ -3,7 +3,6 @@
 //! A worker is *released* once its agent has cleaned it up completely.
 
 mod logged_models;
-mod missing_files;
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -216,8 +215,6 @@ pub async fn ingest_workers(
     if kept.is_err() || commands.is_empty() {
         return Ok(());
     }
-
-    missing_files::add_warnings(ctx, &mut commands).await;
 
     // A run that waits for this one starts with the commit, and must find the results.
     runyard_stage_cache::store_results(&ctx.replicated, &ctx.store, &commands, &cacheable_attempts)

@@ -318,6 +318,7 @@ fn stage_spec(
     spec.secrets = stage_spec::secret_names(stage, task).iter().map(ToString::to_string).collect();
     launcher::configure(stage, &mut spec);
     spec.timeout_ms = stage.timeout.map_or(0, |timeout| timeout.0);
+    spec.allows_timeout = stage.allowed.contains(&runyard_pipeline::Risk::Timeout);
     spec.lease_ms = stage.lease.map_or(0, |lease| lease.0);
     spec.checkpoints =
         stage.checkpoint.as_ref().map(|rule| checkpoints(rule, run, task, attempt, key));

@@ -5,7 +5,6 @@ mod points;
 #[cfg(test)]
 mod tests;
 mod trust;
-mod written_files;
 
 use std::collections::BTreeMap;
 
@@ -20,7 +19,6 @@ pub(crate) use self::points::EarlierRun;
 pub use self::points::HasTree;
 use self::points::{describe_fallback, is_unfinished, search_point};
 pub(crate) use self::trust::check_origin;
-pub use self::written_files::{ListFiles, missing_files_warning, record_written_files};
 use crate::stored_pipelines;
 
 /// The checkpoints that a new run inherits.

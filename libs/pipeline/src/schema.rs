@@ -189,7 +189,7 @@ schema_keywords! {
     enum From { First, All, }
     enum Launch { None, PerGpu, Torchrun, Accelerate, Deepspeed, Mpi, }
     enum RetryOn { Error, Failure, }
-    enum Risk { LfsPointers, MisreadInputs, NoGap, TestInTraining, UnusedModel, WeakChampion, FailuresUnderLoad, }
+    enum Risk { LfsPointers, MisreadInputs, NoGap, TestInTraining, UnusedModel, WeakChampion, FailuresUnderLoad, Timeout, }
     enum WhenIdle { Allow, Warn, Stop, }
     enum Args { Flags, Hydra, None, }
     enum Priority { Low, Normal, High, }
@@ -440,7 +440,8 @@ schema_maps! {
         lost_after: Option<Duration>,
         /// What is otherwise refused because the result may be wrong. `lfs-pointers`: Git LFS
         /// pointers in a `file:` input or the test. `misread-inputs`: pinned data that changed while
-        /// the stage ran; the result is then not cached. `no-gap`, for an evaluation: captured rows
+        /// the stage ran; the result is then not cached. `timeout`: exit status 0 after the stage
+        /// was stopped for its timeout. `no-gap`, for an evaluation: captured rows
         /// that share outcomes with the training's. The other words, also for an evaluation, each turn off a
         /// [question of its gate](gates.md#questions-about-the-setup).
         allow: Option<Risks>,

@@ -64,7 +64,6 @@ frozen_texts! {
     InvalidOnBase = Anywhere " is invalid on ",
 
     // Warnings and descriptions that agents send, or that are stored.
-    ResumedWithoutFiles = Anywhere "written before it resumed",
     InputModified = Anywhere "was modified after it was pinned",
     PublishingLeftOut = Start "this run may not release, so it leaves out the stages that seem to publish",
     FilesNotKept = Anywhere "new files are not kept: ",
@@ -165,7 +164,6 @@ mod tests {
         (PullRequestClosed, "cancelled: its pull request was closed"),
         (MergeConflict, "merge conflict: a.py; merge or rebase, and push"),
         (InvalidOnBase, "runyard.yaml is invalid on main itself, and must be repaired there first"),
-        (ResumedWithoutFiles, "its outputs lack files that were written before it resumed: a"),
         (InputModified, "s3://b/a.csv was modified after it was pinned"),
         (
             PublishingLeftOut,

@@ -56,3 +56,7 @@ pub use serving::{
 pub use states::Cause;
 pub use status::{ExitReport, Outcome};
 pub use units::{ByteSize, CpuMilli, DurationMs, GpuMilli, TimestampMs, UnitError};
+
+/// The path at which a stage with checkpoints sees its workspace in every attempt. It is in the stage's
+/// private `/tmp`, where no privilege is needed to create it, and hidden from `rm -r /tmp/*`.
+pub const STABLE_WORKSPACE: &str = "/tmp/.runyard";

@@ -62,7 +62,8 @@ pub(super) async fn restore(
     folder: &Path,
 ) -> Result<Result<RestoredSnapshot, ShardConflict>, TransferError> {
     let spec = ctx.spec();
-    let Some(stored) = store::load(downloader, &roots, &shards, &spec, &ctx.worker_dir).await? else {
+    let Some(stored) = store::load(downloader, &roots, &shards, &spec, &ctx.worker_dir).await?
+    else {
         return Ok(Ok(RestoredSnapshot::default()));
     };
     if let Some(path) = stored.conflict {

@@ -71,10 +71,13 @@ pub(crate) async fn request_save_and_exit(ctx: &CheckpointContext, timeout: Dura
 /// Waits for a gang's worker that is saving before its timeout. The first worker to exit
 /// has failed the attempt, but the checkpoint needs the parts of all.
 pub(crate) async fn wait_for_last_save(ctx: &CheckpointContext) {
-    if ctx.spec().nnodes > 1 && requested_save_reason(&ctx.worker_dir) == Some(SaveReason::TimeLimit) {
+    if ctx.spec().nnodes > 1
+        && requested_save_reason(&ctx.worker_dir) == Some(SaveReason::TimeLimit)
+    {
         let grace_ms = ctx.spec().checkpoints.as_ref().map_or(0, |rule| rule.grace_ms);
         // Cancel-safe: a watched value and a timer.
-        let _ = tokio::time::timeout(Duration::from_millis(grace_ms), ctx.wait_until_finished()).await;
+        let _ =
+            tokio::time::timeout(Duration::from_millis(grace_ms), ctx.wait_until_finished()).await;
     }
 }
 

@@ -13,7 +13,7 @@ use tokio::process::{Child, Command};
 use super::terminal::AsyncTerminal;
 use super::{ExecContext, ExecStreams, OutputSource};
 use crate::worker::{
-    WorkerHandle, engine_client_environment, exec_env_dir, worker_container_engine,
+    WorkerHandle, engine_client_environment, exec_env_dir, stable_work_dir, worker_container_engine,
 };
 
 /// The signals that users may send. Any other would kill the process that forwards signals rather
@@ -62,6 +62,8 @@ pub(super) fn build_command(
     let engine =
         worker_container_engine(&ctx.paths, &ctx.containers, job).map_err(|fault| fault.reason)?;
     let shim_spec = shim_dir.spec().map_err(|error| error_chain(&error))?;
+    let work_dir = stable_work_dir(&shim_spec.container_env)
+        .unwrap_or_else(|| job.workspace(&ctx.paths).work_dir());
     let container_exec = ContainerExec {
         worker_uid: &job.unique_name,
         agent: &ctx.registry.agent_id,
@@ -71,7 +73,7 @@ pub(super) fn build_command(
         } else {
             None
         },
-        cwd: &job.workspace(&ctx.paths).work_dir(),
+        cwd: &work_dir,
         argv: &exec.argv,
         env: &exec.env,
         has_terminal,

@@ -21,7 +21,7 @@ use runyard_types::ImageRef;
 use super::env_vars::{fixed_container_port, server_bind_address};
 use super::limits::{PIDS_MAX, cpu_share_milli};
 use super::prepared::PreparedWorker;
-use super::{WorkerContext, WorkerHandle};
+use super::{WorkerContext, WorkerHandle, stable_work_dir};
 use crate::containers::ContainerManager;
 use crate::fault::WorkerFailure;
 use crate::host::host_memory_bytes;
@@ -84,10 +84,8 @@ pub(super) fn shim_spec(
         add_user_variables(&mut env, &account.name);
     }
 
-    let workspace_mount = BindMount {
-        path: worker.folder(&ctx.paths).join(worker_layout::WORKSPACE_DIR),
-        read_only: false,
-    };
+    let workspace_root = worker.folder(&ctx.paths).join(worker_layout::WORKSPACE_DIR);
+    let workspace_mount = BindMount { path: workspace_root.clone(), read_only: false };
     let exec_env_mount = BindMount { path: exec_env_dir(&ctx.paths, worker), read_only: true };
     fs_err::create_dir_all(&exec_env_mount.path)
         .map_err(|error| WorkerFailure::system_error_from(&error))?;
@@ -120,7 +118,9 @@ pub(super) fn shim_spec(
                 prepared.port,
             ),
         });
-    let work = workspace.work_dir();
+    let stable_work = stable_work_dir(&env);
+    let stable_workspace = stable_work.is_some().then_some(workspace_root.as_path());
+    let work = stable_work.unwrap_or_else(|| workspace.work_dir());
     let container = ContainerSpec {
         worker_uid: &worker.unique_name,
         agent: &ctx.registry.agent_id,
@@ -131,6 +131,7 @@ pub(super) fn shim_spec(
         start_marker: &workspace.start_marker(),
         binds,
         overlay: prepared.overlay.as_ref(),
+        stable_workspace,
         tmp: &workspace.tmp(),
         network,
         gpus: crate::worker_spec::command_devices(&spec).iter().filter(is_real).cloned().collect(),

@@ -17,7 +17,7 @@ use runyard_transport::task::blocking;
 use runyard_types::{Cause, Outcome};
 
 use super::shell_words::shell_script;
-use super::{WorkerContext, WorkerHandle, container, secrets};
+use super::{WorkerContext, WorkerHandle, container, secrets, stable_work_dir};
 use crate::fault::WorkerFailure;
 
 /// Sets `HOME` to `$1`, or else to the home of the user whose name or ID is `$2`.
@@ -95,11 +95,12 @@ fn command_script(
     workspace: &Workspace,
 ) -> String {
     let quote = |word: &OsStr| shell_quote(&word.to_string_lossy());
+    let work_dir = stable_work_dir(env).unwrap_or_else(|| workspace.work_dir());
     let mut lines = vec![
         "#!/bin/sh".to_owned(),
         format!("export {AFTER_ENTRYPOINT_VARIABLE}=1"),
         format!("marker={}", quote(workspace.start_marker().as_os_str())),
-        format!("cd {} || exit", quote(workspace.work_dir().as_os_str())),
+        format!("cd {} || exit", quote(work_dir.as_os_str())),
     ];
     let assigned = env.iter().filter(|(name, _)| ASSIGNED_VARIABLES.iter().any(|it| name == it));
     lines.extend(

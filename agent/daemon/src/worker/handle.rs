@@ -19,12 +19,12 @@ use runyard_types::{Digest, WorkerKey};
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
+use super::checkpointed_outputs;
 use super::gpu_attribution::ShareState;
 use super::ports::PortClaim;
 use super::prepared::PreparedWorker;
 use super::reads::ReadObserver;
 use super::stall_timer::PreparationTimer;
-use super::unsaved_outputs;
 use super::watcher::WorkerEvents;
 use crate::checkpoints::{CheckpointWatcher, CheckpointedWorker};
 use crate::fault::WorkerFailure;
@@ -481,8 +481,8 @@ impl CheckpointedWorker for WorkerHandle {
         }
     }
 
-    fn unsaved_outputs(&self, paths: &AgentPaths) -> Vec<RelPath> {
-        unsaved_outputs::list(&self.spec(), &self.workspace(paths).work_dir())
+    fn output_files(&self, paths: &AgentPaths) -> Vec<RelPath> {
+        checkpointed_outputs::list(&self.spec(), &self.workspace(paths).work_dir())
     }
 
     fn open_shim(&self, paths: &AgentPaths) -> Result<Option<WorkerDir>, WorkerError> {

@@ -295,8 +295,7 @@ async fn fetch_all(
         overlays::place(&ctx.blobs(job), overlay, &workspace.work_dir(), &mut prepared).await?;
     }
     if let Some(rule) = &spec.checkpoints {
-        let notice = checkpoints::restore(&ctx.checkpoint_context(job), rule).await?;
-        prepared.snapshot_changes.notices.extend(notice);
+        checkpoints::restore(&ctx.checkpoint_context(job), rule).await?;
     }
     for overlay in changes {
         overlays::place(&ctx.blobs(job), overlay, &workspace.work_dir(), &mut prepared).await?;

@@ -98,7 +98,9 @@ pub(crate) async fn publish(
 ) {
     // A worker that is stopped without time for a checkpoint was cancelled. Its devices do not wait
     // for its final checkpoints, which are saved with its kept files.
-    let is_cancelled = was_stop_requested && worker.checkpoint_grace_ms() == 0;
+    let is_cancelled = was_stop_requested
+        && worker.checkpoint_grace_ms() == 0
+        && checkpoints::requested_save_reason(&worker.folder(&ctx.paths)).is_none();
     let mut checkpoint_warning = None;
     if !is_cancelled {
         let checkpoint_ctx = ctx.checkpoint_context(worker);
@@ -234,14 +236,6 @@ async fn collect_result(
         let Some(output) = report.outputs.iter().find(|it| it.name == *name) else { continue };
         let warnings = Box::pin(predictions::send(ctx, worker, output, deployment)).await?;
         warnings.into_iter().for_each(|warning| add_warning(report, warning));
-    }
-    if spec.checkpoints.is_some() {
-        let checkpoint_ctx = ctx.checkpoint_context(worker);
-        if let Some(warning) =
-            blocking(move || checkpoints::lost_outputs_warning(&checkpoint_ctx)).await?
-        {
-            add_warning(report, warning);
-        }
     }
     Ok(())
 }

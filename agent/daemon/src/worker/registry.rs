@@ -141,6 +141,11 @@ impl WorkerRegistry {
         self.lock().values().filter(serves).cloned().collect()
     }
 
+    /// Returns the workers that host a shell.
+    pub(super) fn shells(&self) -> Vec<Arc<WorkerHandle>> {
+        self.lock().values().filter(|worker| worker.spec().shell_host.is_some()).cloned().collect()
+    }
+
     /// Maps each container image to the workers that use it.
     pub(crate) fn image_users(&self) -> BTreeMap<String, Vec<String>> {
         let mut users: BTreeMap<String, Vec<String>> = BTreeMap::new();

@@ -31,7 +31,7 @@ use super::secrets::{self, WorkerSecrets};
 use super::{
     FrameworkCaches, WorkerContext, WorkerHandle, cache_scope, container, container_cas,
     entrypoint, gateway_ca, hub_cache, launcher, own_user, private_server, ranks, reads,
-    ready_files, streamed_inputs, tmp_link,
+    ready_files, stable_path, streamed_inputs, tmp_link,
 };
 use crate::built_in_stage::BUILT_IN_STAGE_VERB;
 use crate::fault::WorkerFailure;
@@ -215,16 +215,20 @@ fn shim_spec(
         own.or_else(|| in_image.find(|(set, _)| set == name).map(|(_, value)| value.into()))
     });
 
+    // An engine can mount an overlay at only one path.
+    let can_mount_twice =
+        if image.is_some() { prepared.overlay.is_none() } else { has_private_tmp };
+    let workspace_root = worker.folder(&ctx.paths).join(worker_layout::WORKSPACE_DIR);
+    if spec.checkpoints.is_some() && can_mount_twice {
+        stable_path::apply(&workspace_root, &mut env);
+    }
+
     let argv = match &prepared.image_config {
         Some(config) if !entrypoint::has_command(&spec) => config.default_command(),
         _ => command(&ctx.paths, worker)?,
     };
     // Points the command at the worker's Hugging Face cache, if it has one.
-    let argv = hub_cache::with_cache(
-        argv,
-        &worker.folder(&ctx.paths).join(worker_layout::WORKSPACE_DIR),
-        &spec.inputs,
-    );
+    let argv = hub_cache::with_cache(argv, &workspace_root, &spec.inputs);
     let argv = private_server::wrap_command(&ctx.paths, worker, user, argv)
         .map_err(|error| WorkerFailure::system_error_from(&error))?;
     // A built-in stage disables core dumps itself.
@@ -245,6 +249,9 @@ fn shim_spec(
             if let Some(gpus) = gpus {
                 shim.closed_devices = gpus.other_gpu_files;
                 shim.env_if_devices_closed = gpus.variables;
+            }
+            if let Some(work_dir) = stable_path::stable_work_dir(&env) {
+                (shim.cwd, shim.stable_workspace) = (work_dir, Some(workspace_root));
             }
             own_user::with_umask(WorkerSpec { argv, direct_argv: direct, env, ..shim })
         }

@@ -23,6 +23,8 @@ pub(crate) async fn stop(ctx: &WorkerContext, handle: &Arc<WorkerHandle>, grace_
     let save_ms = handle.checkpoint_grace_ms().min(grace_ms);
     if save_ms > 0 {
         checkpoints::request_save_and_exit(&checkpoint_ctx, Duration::from_millis(save_ms)).await;
+    } else {
+        checkpoints::wait_for_last_save(&checkpoint_ctx).await;
     }
     checkpoints::record_termination(&checkpoint_ctx);
 

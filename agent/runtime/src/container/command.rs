@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use nix::sys::signal::Signal;
 use runyard_text::shell_quote;
-use runyard_types::ImageRef;
+use runyard_types::{ImageRef, STABLE_WORKSPACE};
 
 use super::engine::{AGENT_LABEL, ContainerEngine, EngineKind};
 use super::host_devices::{HostDevices, HostProblem};
@@ -92,6 +92,8 @@ pub struct ContainerSpec<'a> {
     pub binds: Vec<BindMount>,
     /// Replaces the entry of `binds` for its workspace. See [`ContainerEngine::can_mount_overlays`].
     pub overlay: Option<&'a WorkspaceOverlay>,
+    /// A host directory to mount at [`STABLE_WORKSPACE`].
+    pub stable_workspace: Option<&'a Path>,
     /// The host directory to mount as `/tmp` and `/var/tmp`.
     pub tmp: &'a Path,
     /// The container's network mode.
@@ -214,6 +216,10 @@ impl ContainerEngine {
         for target in ["/tmp", "/var/tmp"] {
             let read_only = false;
             argv.mount(container.tmp, Path::new(target), read_only)?;
+        }
+        if let Some(workspace) = container.stable_workspace {
+            let read_only = false;
+            argv.mount(workspace, Path::new(STABLE_WORKSPACE), read_only)?;
         }
         let mounts = fs_err::read_to_string("/proc/self/mountinfo")?;
         for BindMount { path, read_only } in &container.binds {
@@ -435,6 +441,7 @@ mod tests {
             start_marker: Path::new("/s/run/begun"),
             binds: vec![BindMount { path: "/s".into(), read_only: false }],
             overlay: None,
+            stable_workspace: None,
             tmp: Path::new("/s/tmp"),
             network: NetworkMode::Host,
             gpus: vec!["GPU-1".into()],

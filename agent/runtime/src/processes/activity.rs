@@ -19,12 +19,13 @@ pub(crate) fn is_exec_marker_of(pair: &[u8], worker_uid: &str) -> bool {
     session.is_some_and(|session| session.ends_with(b"/"))
 }
 
-/// Returns the CPU time that a process has used, in ticks of 10 ms, or `None` if it has exited.
+/// Returns the CPU time that a process and the children that it has reaped have used, in ticks of 10 ms,
+/// or `None` if it has exited.
 pub fn cpu_ticks(pid: u32) -> Option<u64> {
     let bytes = std::fs::read(format!("/proc/{pid}/stat")).ok()?;
     let text = String::from_utf8_lossy(&bytes);
 
-    // The user and system times are fields 14 and 15. The name, field 2, ends with the last `)`.
+    // The user and system times are fields 14 to 17. The name, field 2, ends with the last `)`.
     let (_, fields) = text.rsplit_once(") ")?;
-    fields.split(' ').skip(11).take(2).map(|ticks| ticks.parse::<u64>().ok()).sum()
+    fields.split(' ').skip(11).take(4).map(|ticks| ticks.parse::<u64>().ok()).sum()
 }

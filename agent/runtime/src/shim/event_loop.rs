@@ -236,6 +236,7 @@ impl<'a> ShimLoop<'a> {
                 self.isolation_report.push("user-namespace".into());
             }
         }
+        mounts::mount_stable_workspace(self.spec, &self.isolation_report)?;
 
         let mask = SigSet::from_iter(host_shutdown::WATCHED_SIGNALS);
         let signals = mask

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use nix::libc;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::stat::{Mode, umask};
+use runyard_types::STABLE_WORKSPACE;
 
 use super::read_only;
 use crate::cgroup::{enforces_pid_limit, errno_name};
@@ -16,6 +17,8 @@ use crate::spec::WorkerSpec;
 
 /// An argument of `mount` that the call does not need.
 const UNUSED: Option<&str> = None;
+/// The word in the isolation report for a private `/tmp`.
+const PRIVATE_TMP: &str = "private-tmp";
 
 /// Prepares new PID and mount namespaces for a stage. This mounts a new `/proc`, which would
 /// otherwise show the wrong processes or none. On failure, returns `no-FEATURE:REASON` for the
@@ -64,7 +67,7 @@ pub(super) fn set_up(spec: &WorkerSpec, report: &mut Vec<String>) {
     let read_only = read_only::open(&spec.read_only_mounts, spec.user.as_ref());
     if let Some(tmp) = &spec.tmp {
         report.push(match private_tmp(spec, tmp) {
-            Ok(()) => "private-tmp".into(),
+            Ok(()) => PRIVATE_TMP.into(),
             Err(error) => format!("no-private-tmp:{}", errno_name(&error)),
         });
     }
@@ -89,6 +92,19 @@ pub(super) fn set_up(spec: &WorkerSpec, report: &mut Vec<String>) {
             Err(error) => format!("no-device-limits:{}", errno_name(&error)),
         });
     }
+}
+
+/// Mounts the workspace at its stable path, if `spec` asks for that. This comes last, so that the mounts
+/// inside the workspace appear there too. `report` has their outcomes.
+pub(super) fn mount_stable_workspace(spec: &WorkerSpec, report: &[String]) -> Result<(), String> {
+    let Some(workspace) = &spec.stable_workspace else { return Ok(()) };
+    let mounted = if report.iter().any(|word| word == PRIVATE_TMP) {
+        std::fs::create_dir_all(STABLE_WORKSPACE)
+            .and_then(|()| bind_mount(&open_path(workspace)?, Path::new(STABLE_WORKSPACE)))
+    } else {
+        Err(io::Error::other(format!("no private /tmp ({})", report.join(" "))))
+    };
+    mounted.map_err(|error| format!("cannot mount the workspace at {STABLE_WORKSPACE}: {error}"))
 }
 
 /// Prevents every user in this namespace from opening `devices`. Continues after an error, and
@@ -142,7 +158,9 @@ fn is_kernel_at_least(major: u32, minor: u32) -> bool {
 fn private_tmp(spec: &WorkerSpec, tmp: &Path) -> io::Result<()> {
     let tmp_fd = open_path(tmp)?;
     let mut preserved = Vec::new();
-    for path in spec.preserved_paths.iter().chain([&spec.cwd]) {
+    for path in
+        spec.preserved_paths.iter().chain([spec.stable_workspace.as_ref().unwrap_or(&spec.cwd)])
+    {
         let Ok(path) = path.canonicalize() else { continue };
         if path.starts_with("/tmp") || path.starts_with("/var/tmp") {
             let fd = open_path(&path)?;

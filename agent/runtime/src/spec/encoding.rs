@@ -52,6 +52,10 @@ impl WorkerSpec {
         if let Some(tmp) = &self.tmp {
             put("tmp", tmp.as_os_str().as_bytes());
         }
+        if let Some(workspace) = &self.stable_workspace {
+            // Mandatory: a shim that skipped this field would look for `cwd` on the host.
+            put("!stable", workspace.as_os_str().as_bytes());
+        }
         if self.private_shm {
             put("shm", b"private");
         }
@@ -160,6 +164,7 @@ impl WorkerSpec {
                 self.overlay = Some(WorkspaceOverlay { workspace, lower, scratch });
             }
             "tmp" => self.tmp = Some(path()),
+            "!stable" => self.stable_workspace = Some(path()),
             "shm" => self.private_shm = value == b"private",
             "keep" => self.preserved_paths.push(path()),
             "readonly" => {

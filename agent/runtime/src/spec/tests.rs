@@ -23,6 +23,7 @@ fn full() -> WorkerSpec {
             scratch: "/o/scratch".into(),
         }),
         tmp: Some("/t".into()),
+        stable_workspace: Some("/s".into()),
         private_shm: true,
         preserved_paths: vec!["/tmp/x y".into()],
         read_only_mounts: vec![("/mnt/a b".into(), "/w/data".into()), ("/n".into(), "/n".into())],

@@ -56,7 +56,7 @@ pub(crate) struct Args {
     /// Start with the files that were changed in this earlier shell
     #[arg(long, value_name = "RUN")]
     resume_from: Option<String>,
-    /// Keep at most this much of changed files [default: 1GiB]
+    /// Keep at most this much of changed files, the smallest first [default: all]
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     max_changes: Option<ByteSize>,
     /// Idle timeout: stop the stage once it has had no session and no busy GPU for this long

@@ -41,8 +41,7 @@ pub struct ResumePoint {
     /// The data that went into the checkpoint, in any run, and the checkpoints of other runs that it
     /// continues. These have no `trained_on` of their own, so that nothing nests.
     pub trained_on: Vec<Ancestor>,
-    /// Some of the files that its task had written outside the checkpoint directory, each as the name
-    /// of an output and a path in it.
+    /// Unused. The records of earlier releases have it, and must keep their encoding.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub written_files: BTreeSet<(String, String)>,
 }

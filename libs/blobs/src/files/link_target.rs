@@ -5,6 +5,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
 use nix::sys::stat::SFlag;
+use runyard_types::STABLE_WORKSPACE;
 
 use super::dir_entry::{file_kind, parse_name};
 use super::{FileError, RootDir};
@@ -19,7 +20,8 @@ const DANGLING: &str = "which does not exist; remove the link";
 const LOOP: &str = "which leads to a loop of links; remove the link";
 
 /// Returns the path from `root` of the entry that `path` finally names. The result contains no
-/// symlink. An absolute link may begin with the root's path or with one of `root_aliases`.
+/// symlink. An absolute link may begin with the root's path, also as a stage sees it, or with one of
+/// `root_aliases`.
 ///
 /// # Errors
 /// [`FileError::BadLink`] if a link dangles, loops or leaves `root`.
@@ -83,7 +85,17 @@ fn strip_root<'t>(root: &RootDir, aliases: &[PathBuf], link_text: &'t Path) -> O
     let mut names = aliases.iter().map(PathBuf::as_path).chain([root.path()]);
     let as_written = names.find_map(|name| link_text.strip_prefix(name).ok());
     // A program that asks for its working directory gets the canonical path.
-    as_written.or_else(|| link_text.strip_prefix(root.proc_fd_path().canonicalize().ok()?).ok())
+    as_written
+        .or_else(|| link_text.strip_prefix(root.proc_fd_path().canonicalize().ok()?).ok())
+        .or_else(|| strip_stable_root(root.path(), link_text))
+}
+
+/// Like [`strip_root`], for a `root` in a workspace that its stage sees at [`STABLE_WORKSPACE`].
+fn strip_stable_root<'t>(root: &Path, link_text: &'t Path) -> Option<&'t Path> {
+    let in_workspace = link_text.strip_prefix(STABLE_WORKSPACE).ok()?;
+    // The agent names every workspace `space`. A directory inside it may have that name too.
+    let workspaces = root.ancestors().filter(|dir| dir.ends_with("space"));
+    workspaces.filter_map(|dir| in_workspace.strip_prefix(root.strip_prefix(dir).ok()?).ok()).last()
 }
 
 pub(super) fn bad_link(link: &RelPath, link_text: &Path, reason: &'static str) -> FileError {

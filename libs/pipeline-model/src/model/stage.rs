@@ -218,6 +218,8 @@ pub enum Risk {
     WeakChampion,
     /// Without a champion, this evaluation's requests may fail under load.
     FailuresUnderLoad,
+    /// This task is time-boxed: it succeeds if it exits with status 0 when it is stopped for its timeout.
+    Timeout,
 }
 
 impl Risk {
@@ -231,6 +233,7 @@ impl Risk {
             Self::UnusedModel => "unused-model",
             Self::WeakChampion => "weak-champion",
             Self::FailuresUnderLoad => "failures-under-load",
+            Self::Timeout => "timeout",
         }
     }
 }

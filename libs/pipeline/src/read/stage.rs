@@ -247,6 +247,9 @@ fn read_allowed(cx: &mut ReadContext<'_>, fields: MapFields<'_>, stage: &mut Sta
     if stage.deploy().is_none() {
         risks.push(Risk::MisreadInputs);
     }
+    if stage.kind == StageKind::Task {
+        risks.push(Risk::Timeout);
+    }
     if stage.kind == StageKind::Evaluation {
         risks.extend([Risk::NoGap, Risk::TestInTraining, Risk::UnusedModel]);
         risks.extend([Risk::WeakChampion, Risk::FailuresUnderLoad]);

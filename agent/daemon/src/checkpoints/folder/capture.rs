@@ -108,7 +108,10 @@ impl CapturedSnapshot {
 
     /// Adds the manifest, after which nothing else may be added.
     pub(super) fn finish(&mut self) -> io::Result<()> {
-        fs::write(self.capture_dir.path().join(MANIFEST_FILE), serde_json::to_vec(&self.manifest)?)?;
+        fs::write(
+            self.capture_dir.path().join(MANIFEST_FILE),
+            serde_json::to_vec(&self.manifest)?,
+        )?;
         let executable = false;
         self.add_to_listing(MANIFEST_FILE, executable)
     }

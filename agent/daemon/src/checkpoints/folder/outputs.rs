@@ -120,12 +120,14 @@ impl OutputSource<'_> {
 
 /// Returns the versions of those of `paths` that exist in `work`.
 pub(super) fn versions(work: &RootDir, paths: &[RelPath]) -> FileVersions {
-    let entry = |path: &RelPath| Some((path.as_str().to_owned(), version_of(&work.stat(path).ok()?)));
+    let entry =
+        |path: &RelPath| Some((path.as_str().to_owned(), version_of(&work.stat(path).ok()?)));
     paths.iter().filter_map(entry).collect()
 }
 
 fn version_of(stat: &FileStat) -> FileVersion {
-    let modified_ns = stat.st_mtime.saturating_mul(1_000_000_000).saturating_add(stat.st_mtime_nsec);
+    let modified_ns =
+        stat.st_mtime.saturating_mul(1_000_000_000).saturating_add(stat.st_mtime_nsec);
     FileVersion { size: u64::try_from(stat.st_size).unwrap_or(0), modified_ns }
 }
 
@@ -140,7 +142,8 @@ mod tests {
     #[test]
     fn only_what_the_stage_has_written_since_the_last_snapshot_is_captured() {
         let [dir, worker_dir] = [(); 2].map(|()| tempfile::tempdir().expect("a folder"));
-        let write = |name: &str, text: &str| fs_err::write(dir.path().join(name), text).expect("written");
+        let write =
+            |name: &str, text: &str| fs_err::write(dir.path().join(name), text).expect("written");
         let work = RootDir::open(dir.path()).expect("opened");
         let paths = ["model.py", "same.pt", "gone.pt", "torn.pt", "new.pt", "rows.txt", "best"];
         let paths = paths.map(|path| RelPath::parse(path).expect("a path"));
@@ -165,7 +168,8 @@ mod tests {
         let snapshot = CapturedSnapshot::new(&work, &planned, &none, worker_dir.path(), false);
         let mut snapshot = snapshot.expect("no error").expect("unchanged");
         let list = || paths.to_vec();
-        let source = OutputSource { work: &work, list: &list, initial: &initial, previous: &previous };
+        let source =
+            OutputSource { work: &work, list: &list, initial: &initial, previous: &previous };
         source.capture(&mut snapshot, WriterState::Interrupted).expect("captured");
 
         let read: Vec<_> = snapshot.listing.files.iter().map(|file| file.path.as_str()).collect();

@@ -165,7 +165,9 @@ pub(super) async fn download_outputs(
     work: &Path,
 ) -> Result<(), TransferError> {
     let mut manifest = FolderManifest { files: outputs.files.clone(), ..Default::default() };
-    manifest.dirs.extend(outputs.links.keys().flat_map(|path| ancestors(path).skip(1)).map(str::to_owned));
+    manifest
+        .dirs
+        .extend(outputs.links.keys().flat_map(|path| ancestors(path).skip(1)).map(str::to_owned));
     manifest.normalize();
     download(downloader, tree, manifest, stored_output_path, work).await?;
 
@@ -179,10 +181,7 @@ pub(super) async fn download_outputs(
 
 /// Removes the files in `folder` that a snapshot replaces. There are some if the directory holds an
 /// input or the code.
-fn remove_replaced_files(
-    folder: &Path,
-    manifest: &FolderManifest,
-) -> Result<(), TransferError> {
+fn remove_replaced_files(folder: &Path, manifest: &FolderManifest) -> Result<(), TransferError> {
     let Ok(root) = RootDir::open(folder) else { return Ok(()) };
     for path in manifest.files.keys().chain(manifest.links.keys()) {
         // Most do not exist. The download reports any that remains.
@@ -193,10 +192,7 @@ fn remove_replaced_files(
 
 /// Creates the links of a downloaded snapshot and sets its modification times. Frameworks use them
 /// to find the newest checkpoint and to delete the oldest.
-fn restore_metadata(
-    folder: &Path,
-    manifest: &FolderManifest,
-) -> Result<(), TransferError> {
+fn restore_metadata(folder: &Path, manifest: &FolderManifest) -> Result<(), TransferError> {
     let root = RootDir::open(folder)?;
     for (path, link) in &manifest.links {
         root.create_link(&relative(path)?, &relative(&link.target)?)?;

@@ -232,7 +232,9 @@ impl FolderWatcher {
             let root = scanner.lock().unwrap_or_else(PoisonError::into_inner).open();
             let root = root.map_err(|error| WorkerFailure::user_failure(error_chain(&error)))?;
             CapturedSnapshot::new(&root, &snapshot, &previous, &capturing.worker_dir, copy_all)
-                .and_then(|it| it.map(|it| add_outputs(&capturing, it, &initial, &previous)).transpose())
+                .and_then(|it| {
+                    it.map(|it| add_outputs(&capturing, it, &initial, &previous)).transpose()
+                })
                 .map_err(|error| WorkerFailure::system_error_from(&error))
         });
         let Some(captured) = captured.await?? else { return Ok(false) };

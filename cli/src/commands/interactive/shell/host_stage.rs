@@ -82,10 +82,11 @@ impl HostStage<'_> {
             ));
         }
 
-        let limit = bytes(changes_bytes_max);
-        printer.note(&format!(
-            "● files that you change in the working directory are kept, up to {limit} (--max-changes)"
-        ));
+        let limit = match changes_bytes_max {
+            0 => String::new(),
+            limit => format!(", up to {} (--max-changes)", bytes(limit)),
+        };
+        printer.note(&format!("● files that you change in the working directory are kept{limit}"));
         Ok(())
     }
 

@@ -14,7 +14,6 @@ use crate::commands::pipelines::pipeline_file::PipelineFile;
 use crate::commands::runs::run::{RunSourceArgs, prepare_submission};
 use crate::commands::runs::watch::has_ended;
 
-const DEFAULT_CHANGES_BYTES_MAX: u64 = 1 << 30;
 /// The stage of an ad hoc pipeline.
 const ADHOC_STAGE: &str = "main";
 /// Maximum number of tasks listed in the error for an ambiguous target.
@@ -44,8 +43,9 @@ impl ShellOptions {
         Ok(Self { script, resume_from, max_changes, timeout_ms })
     }
 
+    /// Returns the limit on the changed files that are kept, or 0 if there is none.
     pub(super) fn changes_bytes_max(&self) -> u64 {
-        self.max_changes.map_or(DEFAULT_CHANGES_BYTES_MAX, |size| size.get())
+        self.max_changes.map_or(0, |size| size.get())
     }
 }
 

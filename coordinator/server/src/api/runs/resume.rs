@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use runyard_leader::resume::{
-    ResumePlan, changed_inputs_warning, is_worth_resuming, plan_resume, record_written_files,
-    repeat_trials,
+    ResumePlan, changed_inputs_warning, is_worth_resuming, plan_resume, repeat_trials,
 };
 use runyard_pipeline::{FanOut, Stage, StageKind, expand_matrix};
 use runyard_proto::v1::{self, SubmitRequest};
@@ -31,13 +30,8 @@ pub(super) fn pin_checkpoints(
     let new_run = submission.as_successor_of(earlier);
     let has_tree =
         |root| ctx.store.has_tree(&earlier.project, root).map_err(grpc_status::store_status);
-    let ResumePlan { mut resumption, warnings } = plan_resume(state, earlier, &new_run, &has_tree)?;
+    let ResumePlan { resumption, warnings } = plan_resume(state, earlier, &new_run, &has_tree)?;
 
-    let list_files = |root| {
-        let tree = ctx.store.listing(&earlier.project, root).ok()?;
-        Some(Vec::from_iter(tree.files.iter().map(|file| file.path.to_string())))
-    };
-    record_written_files(state, earlier, &mut resumption, &list_files);
     repeat_trials(state, earlier, &resumption, &mut submission.pipeline);
     submission.policy.resumes = Some(Arc::new(resumption));
     Ok(warnings)

@@ -19,8 +19,6 @@ use super::resubmit::{check_still_stored, full_submission};
 use super::submit::ValidatedSubmission;
 use crate::context::ServerContext;
 
-/// The default limit on the changed files that a shell keeps.
-const CHANGES_BYTES_DEFAULT: u64 = 1 << 30;
 /// Size limit of the script that keeps a shell's stage running.
 const SCRIPT_BYTES_MAX: usize = 64 << 10;
 /// The longest timeout of a shell: 365 days.
@@ -39,7 +37,7 @@ pub(super) fn shell_host(shell: &ShellRequest) -> Result<ShellHost, Status> {
     }
 
     let limit = Some(shell.changes_bytes_max).filter(|bytes| *bytes > 0);
-    Ok(ShellHost { changes_bytes_max: limit.unwrap_or(CHANGES_BYTES_DEFAULT) })
+    Ok(ShellHost { changes_bytes_max: limit.unwrap_or(u64::MAX) })
 }
 
 /// Builds the submission of a shell with the set-up and files of the ended task `shell.task`, whose
