@@ -1,6 +1,6 @@
 //! Fingerprints of `mount:` inputs. The coordinator requests one before it places a stage, to look
 //! for a cached result. The agent computes it again after the stage, to detect changes during the
-//! run. The protocol calls such a scan a survey.
+//! run. Undeclared host data gets the same fingerprints. The protocol calls such a scan a survey.
 
 mod allowlist;
 mod entries;
@@ -11,6 +11,7 @@ mod single_flight;
 mod tests;
 mod walk;
 
+use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -21,13 +22,14 @@ use runyard_proto::agent::{SurveyReport, SurveyRequest};
 use runyard_remote::ListedFiles;
 use runyard_runtime::Account;
 use runyard_support::error_chain;
+use runyard_types::Digest;
 use tokio::time::Instant;
 
 pub(crate) use allowlist::canonical_allowed_path;
 pub(crate) use listing::fetch_listing;
 use single_flight::{ScanQueues, ScanResultSender, ScanTicket};
 pub(crate) use single_flight::{ScanResult, ScanTarget};
-use walk::WalkProgress;
+use walk::{MountFingerprint, WalkProgress};
 
 use crate::client::AgentChannels;
 use crate::fault::WorkerFailure;
@@ -40,6 +42,9 @@ const LISTING_TIMEOUT: Duration = Duration::from_secs(60);
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval between progress reports during a scan.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+/// How long and how often a scan of host data, of which there can be many, tries to get a slot.
+const SLOT_TIMEOUT: Duration = Duration::from_secs(10);
+const SLOT_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Scans mounts, each on its own thread so that a dead file server blocks nothing else.
 #[derive(Debug)]
@@ -66,12 +71,20 @@ impl MountScanner {
     }
 
     /// Requests a scan of `mount` that starts no earlier than now.
-    pub(crate) fn request_scan(
+    pub(crate) async fn request_scan(
         self: &Arc<Self>,
         mount: &ScanTarget,
     ) -> Result<PendingScan, String> {
-        let (ticket, sender) =
-            self.queues.join(mount).ok_or("too many other mount scans are running or hung")?;
+        let deadline = Instant::now() + SLOT_TIMEOUT;
+        let (ticket, sender) = loop {
+            if let Some(joined) = self.queues.join(mount) {
+                break joined;
+            }
+            if !mount.is_host_data || Instant::now() >= deadline {
+                return Err("too many other mount scans are running or hung".to_owned());
+            }
+            tokio::time::sleep(SLOT_INTERVAL).await;
+        };
 
         if let Some(sender) = sender {
             let (scanner, target) = (Arc::clone(self), mount.clone());
@@ -105,16 +118,23 @@ impl MountScanner {
         while let Some(current) = sender {
             let is_awaited = || current.receiver_count() > 0;
             if is_awaited() {
-                let result = canonical_allowed_path(&mount.path, &self.allowed).and_then(|root| {
-                    walk::fingerprint(
-                        &root,
-                        mount.hashes_content,
-                        mount.listed.as_deref(),
-                        progress,
-                        &is_awaited,
-                    )
-                    .map_err(|error| error_chain(&error))
-                });
+                let walk_from = |root: PathBuf| {
+                    let listed = mount.listed.as_deref();
+                    walk::fingerprint(&root, mount.hashes_content, listed, progress, &is_awaited)
+                        .map_err(|error| error_chain(&error))
+                };
+                let result = match mount.is_host_data.then(|| mount.path.canonicalize()) {
+                    None => canonical_allowed_path(&mount.path, &self.allowed).and_then(walk_from),
+                    Some(Ok(root)) => walk_from(root),
+                    Some(Err(error)) if error.kind() == ErrorKind::NotFound => {
+                        Ok(MountFingerprint {
+                            digest: Digest::of(b""),
+                            is_on_network_fs: false,
+                            changed_ms: None,
+                        })
+                    }
+                    Some(Err(error)) => Err(error.to_string()),
+                };
                 current.send_replace(Some(result));
             }
             sender = self.queues.start_next_scan(mount);
@@ -188,9 +208,15 @@ pub(crate) async fn handle_scan_request(
         }
     };
     let (path, hashes_content) = (request.path.into(), request.content);
-    let mut pending = listed.and_then(|listed| {
-        scanner.request_scan(&ScanTarget { path, hashes_content, user, listed })
-    });
+    let is_host_data = request.is_host_data;
+    let mut pending = match listed {
+        Ok(listed) => {
+            scanner
+                .request_scan(&ScanTarget { path, hashes_content, user, listed, is_host_data })
+                .await
+        }
+        Err(reason) => Err(reason),
+    };
 
     loop {
         let (result, files, bytes) = match &mut pending {
@@ -198,6 +224,7 @@ pub(crate) async fn handle_scan_request(
             Err(reason) => (Some(Err(reason.clone())), 0, 0),
         };
         let is_finished = result.is_some();
+        let is_absent = matches!(&result, Some(Ok(found)) if found.changed_ms.is_none());
         let (digest, error_message, is_on_network_fs) = match result {
             None => Default::default(),
             Some(Ok(fingerprint)) => {
@@ -215,6 +242,7 @@ pub(crate) async fn handle_scan_request(
             files,
             bytes,
             shared: is_on_network_fs,
+            is_absent,
             ..SurveyReport::default()
         };
 
@@ -231,7 +259,7 @@ pub(crate) async fn handle_scan_request(
 }
 
 pub(crate) async fn scan(scanner: &Arc<MountScanner>, mount: &ScanTarget) -> ScanResult {
-    let mut pending = scanner.request_scan(mount)?;
+    let mut pending = scanner.request_scan(mount).await?;
     loop {
         if let Some(result) = pending.next().await {
             return result;

@@ -15,6 +15,7 @@ pub mod environment;
 mod exec_helper;
 pub mod git_refs;
 pub mod host_cas;
+mod host_reads;
 mod isolation;
 mod launcher;
 pub mod listeners;
@@ -36,6 +37,7 @@ pub mod workspace;
 mod zygote;
 
 pub use account::Account;
+pub use host_reads::HostReads;
 pub use isolation::{Isolation, PIDS_BY_NAMESPACE_MIN, ProbeError};
 pub use launcher::{LaunchError, Launcher};
 pub use overlay::WorkspaceOverlay;

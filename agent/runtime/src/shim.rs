@@ -11,6 +11,7 @@
 //!   the keeper holds it if the shim is killed. It contains `pid boot-id started-ms began-ticks`,
 //!   where the last field is the shim's start time from `/proc/PID/stat`.
 //! * `spool/`: the output, see [`crate::spool`].
+//! * `reads`: the [`crate::HostReads`], if there are any, written before the status.
 //! * `status`: the [`crate::ExitStatus`], written at the end.
 //! * `sock`: a Unix socket, bound within the worker's first 50 ms.
 //!
@@ -40,6 +41,7 @@ mod start;
 pub(crate) use closed_devices::stage_variables;
 pub(crate) use container_env::push_export_line;
 pub(crate) use keeper::{IDLE_MESSAGE, LaunchRequest, PACKET_MAX, PATH_MAX, run_keeper};
+pub(crate) use read_only::unescaped;
 pub use read_only::with_read_only_paths;
 pub(crate) use stage::StageCommand;
 pub(crate) use start::STATUS_RESERVED_BYTES;

@@ -64,6 +64,9 @@ pub struct WorkerSpec {
     /// Variables that replace those in `env` if all `closed_devices` really are closed. `env` must
     /// be safe without them, because an older shim ignores this field.
     pub env_if_devices_closed: Vec<(OsString, OsString)>,
+    /// Unless this is empty, the shim records the stage's [`crate::HostReads`] outside these folders,
+    /// if it is root and has a mount namespace.
+    pub watch_host_except: Vec<PathBuf>,
     /// Lines that the shim writes to the log before the stage starts.
     pub log_notices: Vec<String>,
     /// Texts that are masked in the log, like the secrets.

@@ -21,6 +21,8 @@ pub(super) struct EntryMetadata {
     pub(super) size: u64,
     /// Modification time, as seconds and nanoseconds.
     pub(super) modified: (i64, u32),
+    /// The time of the last change of any kind, in Unix milliseconds.
+    pub(super) changed_ms: u64,
 }
 
 impl EntryMetadata {
@@ -33,6 +35,8 @@ impl EntryMetadata {
             device: (stat.stx_dev_major, stat.stx_dev_minor),
             size: stat.stx_size,
             modified: (stat.stx_mtime.tv_sec, stat.stx_mtime.tv_nsec),
+            changed_ms: (stat.stx_ctime.tv_sec.unsigned_abs().saturating_mul(1000))
+                .saturating_add(u64::from(stat.stx_ctime.tv_nsec / 1_000_000)),
         })
     }
 

@@ -31,6 +31,9 @@ pub(crate) struct ScanTarget {
     pub(crate) user: Option<Account>,
     /// The only files that count, if the mount holds a dataset version.
     pub(crate) listed: Option<Arc<ListedFiles>>,
+    /// Whether a stage has read the path without declaring it. It need not be an allowed mount then,
+    /// because a host process can list it anyway.
+    pub(crate) is_host_data: bool,
 }
 
 /// The scans in progress, with one queue per mount.
@@ -134,7 +137,13 @@ mod tests {
     use super::*;
 
     fn mount(path: &str) -> ScanTarget {
-        ScanTarget { path: path.into(), hashes_content: false, user: None, listed: None }
+        ScanTarget {
+            path: path.into(),
+            hashes_content: false,
+            user: None,
+            listed: None,
+            is_host_data: false,
+        }
     }
 
     #[test]

@@ -51,6 +51,8 @@ pub(crate) struct MountFingerprint {
     /// Whether the whole tree is on network file systems, so that other hosts see the same
     /// contents.
     pub(crate) is_on_network_fs: bool,
+    /// When an entry last changed, in Unix milliseconds. `None` for host data that does not exist.
+    pub(crate) changed_ms: Option<u64>,
 }
 
 /// Progress counters of a walk.
@@ -114,11 +116,12 @@ pub(super) fn fingerprint(
         names: 0,
         all_on_network_fs,
         device,
+        changed_ms: 0,
     };
 
     let metadata =
         EntryMetadata::at(CWD, root).map_err(|error| walk.unreadable(Path::new(""), error))?;
-    walk.device = metadata.device;
+    (walk.device, walk.changed_ms) = (metadata.device, metadata.changed_ms);
     if metadata.kind == S_IFDIR {
         let top = Dir::open(root, DIR_FLAGS, Mode::empty());
         let top = top.map_err(|errno| walk.unreadable(Path::new(""), errno))?;
@@ -133,7 +136,11 @@ pub(super) fn fingerprint(
     }
 
     let digest = Digest::from_bytes(*walk.hash.finalize().as_bytes());
-    Ok(MountFingerprint { digest, is_on_network_fs: walk.all_on_network_fs })
+    Ok(MountFingerprint {
+        digest,
+        is_on_network_fs: walk.all_on_network_fs,
+        changed_ms: Some(walk.changed_ms),
+    })
 }
 
 struct MountWalker<'a> {
@@ -150,6 +157,7 @@ struct MountWalker<'a> {
     all_on_network_fs: bool,
     /// The device of the directory checked last.
     device: (u32, u32),
+    changed_ms: u64,
 }
 
 /// An open directory on the walk's stack, with its remaining entries.
@@ -239,6 +247,7 @@ impl MountWalker<'_> {
         self.check_cancelled()?;
         self.progress.files.fetch_add(1, Ordering::Relaxed);
         let metadata = metadata.map_err(|error| self.unreadable(path, error))?;
+        self.changed_ms = self.changed_ms.max(metadata.changed_ms);
 
         self.hash_field(path.as_os_str().as_bytes());
         self.hash.update(&metadata.kind.to_le_bytes());
@@ -296,7 +305,7 @@ impl MountWalker<'_> {
         }
 
         let after = EntryMetadata::of_file(&file).map_err(|error| self.unreadable(path, error))?;
-        if before != after || after.size != size {
+        if (before.size, before.modified) != (after.size, after.modified) || after.size != size {
             return Err(WalkError::Changing { path: self.root.join(path) });
         }
         self.hash.update(hash.finalize().as_bytes());

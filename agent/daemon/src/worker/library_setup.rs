@@ -27,6 +27,13 @@ const HF_TOKEN_PATH: &str = "HF_TOKEN_PATH";
 /// The settings that name a file which NCCL reads, and which a container therefore needs.
 const NCCL_FILES: [&str; 3] = ["NCCL_TOPO_FILE", "NCCL_GRAPH_FILE", "NCCL_CONF_FILE"];
 
+/// Returns whether a variable names the cache of a library or an installer.
+pub(super) fn is_cache_variable(name: &str) -> bool {
+    is_cache_directory(name)
+        || CACHES.iter().any(|(variable, ..)| *variable == name)
+        || matches!(name, "XDG_CACHE_HOME" | "PIP_CACHE_DIR" | "UV_CACHE_DIR")
+}
+
 /// The properties of the node that a worker's setup depends on.
 #[derive(Debug)]
 pub(super) struct LibraryHost<'a> {

@@ -121,6 +121,7 @@ impl<'a> WorkerMount<'a> {
             hashes_content: self.input.mount_content,
             user: self.ctx.stage_user(self.worker).cloned(),
             listed: self.listed.clone(),
+            is_host_data: false,
         };
         Ok(scan(&self.ctx.mount_scanner, &target).await?.digest.to_string()
             == self.input.mount_digest)

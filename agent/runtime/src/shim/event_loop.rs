@@ -35,6 +35,7 @@ use super::stage::StageCommand;
 use super::start::{not_started_status, write_status};
 use crate::cgroup::{WorkerCgroups, enforces_pid_limit};
 use crate::clock::{boot_id, boottime_ms, utc_ms};
+use crate::host_reads::HostWatch;
 use crate::processes::{self, WORKER_MARKER};
 use crate::secrets::{SecretMasker, StageSecrets};
 use crate::spec::WorkerSpec;
@@ -82,6 +83,7 @@ pub(super) struct ShimLoop<'a> {
     /// Notes on how the stage is isolated, such as `no-pids:REASON` for a limit that is not
     /// enforced. They become [`ExitStatus::isolation_report`].
     isolation_report: Vec<String>,
+    host_watch: Option<HostWatch<'a>>,
     start_error: Option<String>,
     /// The stage's main process; 0 until it has been started.
     main_pid: Pid,
@@ -135,6 +137,7 @@ impl<'a> ShimLoop<'a> {
             started_boottime_ms,
             outputs: Vec::new(),
             isolation_report: setup.missing_features,
+            host_watch: None,
             start_error: None,
             main_pid: Pid::from_raw(0),
             main_exit: None,
@@ -266,7 +269,11 @@ impl<'a> ShimLoop<'a> {
         let stdin = container_env::export_file(&self.spec.container_env, &self.secrets).map_err(
             |error| format!("cannot pass environment variables to the container: {error}"),
         )?;
-        let stage = StageCommand { spec: self.spec, env, procs_files, stdin, stdout, stderr };
+        let spec = self.spec;
+        if self.level == NamespaceLevel::Root && !spec.watch_host_except.is_empty() {
+            self.host_watch = HostWatch::start(&spec.watch_host_except);
+        }
+        let stage = StageCommand { spec, env, procs_files, stdin, stdout, stderr };
         let (main_pid, diagnostics) = stage
             .start(single_threaded, stack)
             .map_err(|error| format!("cannot fork the stage's process: {error}"))?;
@@ -305,13 +312,17 @@ impl<'a> ShimLoop<'a> {
 
     /// Waits at most `timeout_ms` milliseconds for events, and handles them.
     fn poll_once(&mut self, signals: &SignalFd, buffer: &mut [u8], timeout_ms: Option<u64>) {
-        let (ready_outputs, has_signal, control_ready) = {
+        let (ready_outputs, has_signal, control_ready, has_host_reads) = {
             let mut fds: Vec<PollFd<'_>> = Vec::with_capacity(8);
             let readable = |fd| PollFd::new(fd, PollFlags::POLLIN);
             fds.push(readable(signals.as_fd()));
             fds.extend(self.outputs.iter().map(|output| readable(output.pipe.as_fd())));
             let first_control = fds.len();
             fds.extend(self.control.fds().map(readable));
+            let first_watch = fds.len();
+            let watch = self.host_watch.as_ref().map(HostWatch::due_fd);
+            fds.extend(watch.and_then(Result::ok).map(readable));
+            let timeout_ms = timeout_ms.into_iter().chain(watch.and_then(Result::err)).min();
 
             let timeout = timeout_ms.map_or(PollTimeout::NONE, |ms| {
                 PollTimeout::try_from(ms.min(60_000) as i32).unwrap_or(PollTimeout::ZERO)
@@ -325,8 +336,13 @@ impl<'a> ShimLoop<'a> {
 
             let ready = |fd: &PollFd<'_>| fd.any().unwrap_or(false);
             let ready_outputs: Vec<bool> = fds[1..first_control].iter().map(ready).collect();
-            (ready_outputs, ready(&fds[0]), fds[first_control..].iter().any(ready))
+            let control_ready = fds[first_control..first_watch].iter().any(ready);
+            (ready_outputs, ready(&fds[0]), control_ready, fds[first_watch..].iter().any(ready))
         };
+
+        if has_host_reads && let Some(watch) = &mut self.host_watch {
+            watch.read_events();
+        }
 
         self.read_outputs(&ready_outputs, buffer);
         if ready_outputs.contains(&true) && !has_signal && self.main_exit.is_none() {
@@ -562,6 +578,8 @@ impl<'a> ShimLoop<'a> {
             }
         }
         self.outputs.clear();
+        let watch_word = self.host_watch.take().and_then(HostWatch::finish);
+        self.isolation_report.extend(watch_word.map(str::to_owned));
         self.spool.finish(utc_ms());
 
         let (wait_status, ended_ms) = self.main_exit.unwrap_or((libc::SIGKILL, utc_ms()));

@@ -73,6 +73,9 @@ impl WorkerSpec {
         for (name, value) in &self.env_if_devices_closed {
             put("env.closed", &[name.as_bytes(), value.as_bytes()].join(&b'='));
         }
+        for folder in &self.watch_host_except {
+            put("watch.except", folder.as_os_str().as_bytes());
+        }
 
         for line in &self.log_notices {
             put("notice", line.as_bytes());
@@ -176,6 +179,7 @@ impl WorkerSpec {
             }
             "closed" => self.closed_devices.push(path()),
             "env.closed" => self.env_if_devices_closed.push(pair().ok_or(invalid("missing `=`"))?),
+            "watch.except" => self.watch_host_except.push(path()),
             "notice" => self.log_notices.push(String::from_utf8_lossy(value).into_owned()),
             "mask" => self.masked_texts.push(String::from_utf8_lossy(value).into_owned()),
             "!user" => {

@@ -29,6 +29,7 @@ fn full() -> WorkerSpec {
         read_only_mounts: vec![("/mnt/a b".into(), "/w/data".into()), ("/n".into(), "/n".into())],
         closed_devices: vec!["/dev/nvidia1".into(), "/dev/nvidia-caps/nvidia-cap3".into()],
         env_if_devices_closed: vec![("A".into(), "0,1".into())],
+        watch_host_except: vec!["/usr".into(), "/a b".into()],
         log_notices: vec!["left out `ä`".into()],
         masked_texts: vec!["~0123".into()],
         user: Some(UnixUser { uid: 7, gid: 8, groups: vec![8, 9] }),

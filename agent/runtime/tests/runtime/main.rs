@@ -7,6 +7,7 @@ mod environments;
 mod escapes;
 mod exec;
 mod graceful_stop;
+mod host_reads;
 mod host_shutdown;
 mod hung_file_server;
 mod installers;

@@ -1,0 +1,207 @@
+//! Determines the data that a worker has read outside its workspace, and fingerprints it.
+
+mod data_rule;
+mod named_paths;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use runyard_runtime::{ExitStatus, HostReads};
+use runyard_transport::task::blocking;
+use runyard_types::{Digest, OpenedFiles, TaskReads};
+
+use self::data_rule::{DataRule, is_system, system_folders};
+use crate::mounts::{ScanTarget, scan};
+use crate::worker::{WorkerContext, WorkerHandle};
+
+/// Maximum number of paths of one worker. More are replaced by their common folders.
+const PATHS_MAX: usize = 64;
+/// A named path may be on a dead file server.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Returns whether `part` can read undeclared data that matters. A container sees only its mounts.
+fn is_watched(part: &WorkerHandle) -> bool {
+    let spec = part.spec();
+    super::is_observed(part) && spec.image.is_empty() && spec.shell_host.is_none()
+}
+
+/// Returns the `watch_host_except` of the shim of `part`.
+pub(in crate::worker) fn watch_except(ctx: &WorkerContext, part: &WorkerHandle) -> Vec<PathBuf> {
+    if is_watched(part) { system_folders(&ctx.paths.root) } else { Vec::new() }
+}
+
+/// Returns the [`TaskReads::host`] of a finished worker and its server, which have opened `snapshots`.
+pub(super) async fn fingerprints(
+    ctx: &Arc<WorkerContext>,
+    worker: &Arc<WorkerHandle>,
+    snapshots: &TaskReads,
+) -> BTreeMap<String, Option<Digest>> {
+    let mut host = BTreeMap::new();
+    // An attempt without an exit status has failed, and the next one reads its data again.
+    let Ok(Some(status)) = worker.read_exit_status(&ctx.paths) else { return host };
+    let has_read_nothing =
+        !is_watched(worker) || HostReads::is_empty(&worker.shim_path(&ctx.paths), &status);
+    if has_read_nothing && worker.server.is_none() {
+        return host;
+    }
+
+    let (task_ctx, handle) = (ctx.clone(), worker.clone());
+    let opened = [snapshots.files.clone(), snapshots.server_files.clone()];
+    let search = blocking(move || {
+        let parts = handle.with_server().zip(opened).filter(|(part, _)| is_watched(part));
+        let found = parts.filter_map(|(part, opened)| find(&task_ctx, part, opened.as_ref()));
+        found.flatten().collect::<BTreeSet<PathBuf>>()
+    });
+    let Ok(Ok(paths)) = tokio::time::timeout(SEARCH_TIMEOUT, search).await else {
+        return BTreeMap::from([("/".to_owned(), None)]);
+    };
+
+    let is_complete = paths.len() <= PATHS_MAX;
+    for path in paths.into_iter().take(PATHS_MAX) {
+        let name = path.to_string_lossy().into_owned();
+        let user = ctx.stage_user(worker).cloned();
+        let target =
+            ScanTarget { path, hashes_content: false, user, listed: None, is_host_data: true };
+        let scanning = Box::pin(scan(&ctx.mount_scanner, &target));
+        let found = worker.skip_optional_steps.run_until_cancelled(scanning).await;
+        let found = found.and_then(Result::ok).filter(|found| {
+            is_complete && found.changed_ms.is_some_and(|changed| changed <= status.started_ms)
+        });
+        host.insert(name, found.map(|found| found.digest));
+    }
+    host
+}
+
+/// Returns the paths of the data that `part` has read, if it has run. Blocks.
+fn find(
+    ctx: &WorkerContext,
+    part: &WorkerHandle,
+    opened: Option<&OpenedFiles>,
+) -> Option<BTreeSet<PathBuf>> {
+    let status = part.read_exit_status(&ctx.paths).ok()??;
+    let seen = HostReads::load(&part.shim_path(&ctx.paths), &status);
+    let mut names = named_paths::find(&part.spec(), &part.workspace(&ctx.paths).work_dir(), opened);
+    let system = system_folders(&ctx.paths.root);
+    names.retain(|name| !is_system(&system, name));
+    if names.is_empty() && seen.files.is_empty() && seen.folders.is_empty() {
+        return None;
+    }
+
+    let shim = part.open_shim_dir(&ctx.paths).ok()??.spec().ok()?;
+    let home = shim.env.iter().rfind(|(name, _)| name == "HOME");
+    let home = home.map_or(Path::new("/root"), |(_, home)| Path::new(home));
+    let expand = |name: PathBuf| match name.strip_prefix("~") {
+        Ok(rest) => home.join(rest),
+        Err(_) => name,
+    };
+    let names: Vec<PathBuf> = names.into_iter().map(expand).collect();
+
+    let search = || {
+        let mut rule = DataRule::new(&ctx.paths.root, &shim, home);
+        let paths = select(&mut rule, &seen, &names, &status);
+        fold(&mut rule, paths)
+    };
+    // The stage must learn nothing about paths that its user cannot see.
+    match ctx.stage_user(part) {
+        Some(user) => user.with_fs_identity(search).ok(),
+        None => Some(search()),
+    }
+}
+
+/// Returns the data among the paths that were `seen`, and among the `names` where nothing could be seen.
+fn select(
+    rule: &mut DataRule,
+    seen: &HostReads,
+    names: &[PathBuf],
+    status: &ExitStatus,
+) -> BTreeSet<PathBuf> {
+    let mut data = &seen.files - &seen.written;
+    data.retain(|file| rule.is_data(file));
+    let is_input = |folder: &&PathBuf| {
+        let is_output =
+            below(&seen.written, folder).next().is_some() && below(&data, folder).next().is_none();
+        !is_output && rule.is_data(folder) && folder.is_dir()
+    };
+    let folders: Vec<PathBuf> = seen.folders.iter().filter(is_input).cloned().collect();
+    data.extend(folders);
+
+    let started = UNIX_EPOCH + Duration::from_millis(status.started_ms + 1);
+    for name in names {
+        let (Ok(real), Ok(entry)) = (name.canonicalize(), name.metadata()) else { continue };
+        if seen.unwatched.iter().any(|folder| real.starts_with(folder)) {
+            let is_own = entry.created().is_ok_and(|created| created >= started);
+            if (entry.is_file() || entry.is_dir()) && !is_own && rule.is_data(&real) {
+                data.insert(name.clone());
+            }
+        } else if real != *name {
+            // A link such as `latest` can get another target, so the path must lead through it.
+            let linked: Vec<PathBuf> = below(&data, &real).cloned().collect();
+            for path in linked {
+                data.remove(&path);
+                let rest = path.components().skip(real.components().count());
+                data.insert(name.components().chain(rest).collect());
+            }
+        }
+    }
+    data
+}
+
+/// Returns the `paths` that are `folder` or in it.
+fn below<'a>(paths: &'a BTreeSet<PathBuf>, folder: &'a Path) -> impl Iterator<Item = &'a PathBuf> {
+    paths.range(folder.to_owned()..).take_while(move |path| path.starts_with(folder))
+}
+
+/// Leaves out the paths in other ones. While too many remain, replaces them by the deepest common folders.
+fn fold(rule: &mut DataRule, mut paths: BTreeSet<PathBuf>) -> BTreeSet<PathBuf> {
+    let mut depth = paths.iter().map(|path| path.components().count()).max().unwrap_or(0);
+    loop {
+        let is_outermost = |path: &&PathBuf| !path.ancestors().skip(1).any(|it| paths.contains(it));
+        paths = paths.iter().filter(is_outermost).cloned().collect();
+        if paths.len() <= PATHS_MAX || depth <= 2 {
+            return paths;
+        }
+
+        depth -= 1;
+        let mut folders: BTreeSet<PathBuf> =
+            paths.iter().map(|path| path.components().take(depth).collect()).collect();
+        folders.retain(|folder| below(&paths, folder).nth(1).is_some() && rule.is_data(folder));
+        paths.extend(folders);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn data_is_what_was_read_or_named_but_not_written_or_installed() {
+        let home = tempfile::tempdir().expect("a folder");
+        let home = home.path().canonicalize().expect("it is there");
+        let paths = |names: &str| -> BTreeSet<PathBuf> {
+            names.split(' ').map(|name| home.join(name)).collect()
+        };
+        for file in paths("v1/x.csv images/a.jpg out/log env/bin/python3 env/lib/a.py nfs/y.csv") {
+            fs_err::create_dir_all(file.parent().expect("a parent")).expect("made");
+            fs_err::write(file, "1").expect("written");
+        }
+        std::os::unix::fs::symlink("v1", home.join("latest")).expect("linked");
+
+        let seen = HostReads {
+            files: paths("v1/x.csv images/a.jpg out/log env/lib/a.py"),
+            folders: paths("images out"),
+            written: paths("out/log"),
+            unwatched: vec![home.join("nfs")],
+        };
+        let names: Vec<PathBuf> = paths("latest out nfs/y.csv nfs/missing").into_iter().collect();
+        let status = ExitStatus { started_ms: runyard_support::wall_ms(), ..ExitStatus::default() };
+        let mut rule = DataRule::for_home(&home);
+        let data = select(&mut rule, &seen, &names, &status);
+        assert_eq!(fold(&mut rule, data), paths("images latest/x.csv nfs/y.csv"));
+
+        let classes = (0..100).map(|class| home.join(format!("set/train/{class}/a.jpg")));
+        let many = classes.chain(paths("other/deep/er/x.csv")).collect();
+        assert_eq!(fold(&mut rule, many), paths("set/train other/deep/er/x.csv"));
+    }
+}
