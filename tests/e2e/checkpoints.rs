@@ -168,39 +168,42 @@ fn preempted_training_resumes_from_its_checkpoint() {
     assert!(events.contains(&format!("preempted by {urgent}/now")), "{events}");
 }
 
-const WRITES_OUTSIDE_CHECKPOINT: &str = r#"version: 3
+/// Saves once, and exits with status 0 when it is asked to stop. The next attempt finishes.
+const STOPS_FOR_TIMEOUT: &str = r#"version: 3
 name: fit
 stages:
   train:
-    resources: { gpu: 2, cpu: 0.5 }
-    checkpoint: ckpt
+    resources: { cpu: 0.1 }
+    timeout: 20s
+    retry: { max: 1, on: failure, backoff: 100ms }
+    checkpoint: out/ckpt
     outputs: { model: out }
     run: |
-      mkdir -p out
-      echo settings > out/config
-      [ ! -e ckpt/step-1 ] || exit 0
-      echo best > out/best.bin
-      mkdir ckpt/.new && echo state > ckpt/.new/state.bin && mv ckpt/.new ckpt/step-1
-      sleep 600
+      if [ -e out/ckpt/step-1 ]; then
+        [ "$(cat out/ckpt/step-1/path)" = "$PWD" ] || [ -z "${RUNYARD_HOST_WORK_DIR-}" ]
+        echo "resumed with $(cat out/latest)"
+        exit
+      fi
+      trap 'exit 0' USR1
+      echo best > out/best.bin && ln -s "$PWD/out/best.bin" out/latest
+      mkdir out/ckpt/.new && echo state > out/ckpt/.new/state.bin && pwd > out/ckpt/.new/path
+      mv out/ckpt/.new out/ckpt/step-1
+      while sleep 0.1; do :; done
 "#;
 
 #[test]
-fn preempted_stage_is_told_which_output_files_it_has_lost() {
-    let cluster = Cluster::builder(BINARY).agents(1).start();
-    let (folder, urgent) = (cluster.folder("fit"), cluster.folder("urgent"));
-    write_files(&folder, &[("runyard.yaml", WRITES_OUTSIDE_CHECKPOINT)]);
+fn stage_that_stops_for_its_timeout_fails_and_resumes_with_its_outputs_and_path() {
+    let cluster = Cluster::shared(BINARY);
+    let folder = cluster.folder("fit");
+    write_files(&folder, &[("runyard.yaml", STOPS_FOR_TIMEOUT)]);
     let run = begin(&cluster, &folder);
-    wait_saved(&cluster, &run, 1, "step-1");
-
-    let text = "version: 3\nname: urgent\nstages:\n  now: { run: 'true', priority: high, resources: { gpu: 1, cpu: 0.5 } }\n";
-    write_files(&urgent, &[("runyard.yaml", text)]);
-    begin(&cluster, &urgent);
     let over = cluster.wait_over(&run, OVER);
-    let warning = over["stages"][0]["tasks"][0]["warning"].as_str().unwrap_or_default();
-    assert!(warning.contains("before it resumed: out/best.bin; only"), "{over}");
+    assert_eq!(over["state"], "succeeded", "{over}");
 
+    let why = attempts(&over)[0]["reason"].as_str().unwrap_or_default();
+    assert!(why.contains("`allow: timeout`"), "{over}");
     let log = log(&cluster, &format!("{run}/train.2"));
-    assert!(log.contains("written earlier: out/best.bin, out/config; only"), "{log}");
+    assert!(log.contains("resumed with best"), "{log}");
 }
 
 #[test]

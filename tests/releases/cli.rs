@@ -17,6 +17,9 @@ const REMOVED: &[(&str, &str)] = &[
     ("validate", "--to"),
 ];
 
+/// The flags whose default the changelog has changed.
+const NEW_DEFAULTS: [&str; 1] = ["--max-changes"];
+
 /// An entry of `cli.json`.
 #[derive(Debug, Deserialize)]
 struct Verb {
@@ -144,9 +147,11 @@ impl Argument {
         let listed = text.split_once("Possible values:").map(|(_, list)| list);
         let values = words(listed.unwrap_or_else(|| bracket("possible values")));
         let env = words(bracket("env"));
-        let missing = (self.default.iter().filter(|default| *default != bracket("default")))
-            .chain(self.env.iter().filter(|name| !env.contains(&name.as_str())))
-            .chain(self.values.iter().filter(|value| !values.contains(&value.as_str())));
+        let is_new = self.long.as_deref().is_some_and(|long| NEW_DEFAULTS.contains(&long));
+        let missing =
+            (self.default.iter().filter(|default| !is_new && *default != bracket("default")))
+                .chain(self.env.iter().filter(|name| !env.contains(&name.as_str())))
+                .chain(self.values.iter().filter(|value| !values.contains(&value.as_str())));
         missing
             .map(|word| format!("{header} lacks the default, variable or value `{word}`"))
             .collect()

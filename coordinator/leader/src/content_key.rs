@@ -417,15 +417,15 @@ pub fn components(
     #[rustfmt::skip]
     let Stage {
         uses_entrypoint, examples, shell, tune, secrets, outputs, results, checkpoint, nodes,
-        launch, resources,
+        launch, resources, allowed, timeout,
         // These count through the arguments, or through the functions below that get the whole stage.
         run: _, inputs: _, server: _, matrix: _, seed: _, code: _, code_exclude: _, model_places: _,
         python: _, image: _, commit_image: _, env: _, args: _, if_false: _, quotes_commas: _,
         chosen_by: _, imported_files: _, test: _,
         // These decide whether, when and where a task runs, or how it is judged, but not what it makes.
-        allowed: _, needs_single_run: _,
+        needs_single_run: _,
         name: _, kind: _, needs: _, condition: _, evaluates: _, overlap: _, network: _, sibling: _,
-        retry: _, timeout: _, cache: _, reruns_if_empty: _, from_run: _, lost_after: _, lease: _,
+        retry: _, cache: _, reruns_if_empty: _, from_run: _, lost_after: _, lease: _,
         idle: _, hang: _, approval: _, priority: _, preparation: _, shell_host: _, tracks_mlflow: _,
     } = stage;
 
@@ -439,6 +439,14 @@ pub fn components(
         components.insert("`examples`".to_owned(), serde_json::json!(examples).to_string());
         let runner = runyard_examples::runner_digest().to_string();
         components.insert("Runyard's runner of `examples`".to_owned(), runner);
+    }
+    // A time-boxed stage's result is what it reaches until it is asked to stop.
+    if allowed.contains(&runyard_pipeline::Risk::Timeout)
+        && let Some(timeout) = timeout
+    {
+        let grace_ms = checkpoint.as_ref().map_or(0, |rule| rule.grace.0);
+        let working_ms = timeout.0 - grace_ms.min(timeout.0 / 2);
+        components.insert("the time until its `timeout`".to_owned(), format!("{working_ms}ms"));
     }
     if let Some(shell) = shell {
         components.insert("the shell".to_owned(), shell.clone());

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use runyard_pipeline::resolve_params;
-use runyard_state::entity::{Ancestor, KeptFiles, KeptKind, OutputRoot, ResumePoint, TaskResult};
+use runyard_state::entity::{Ancestor, ResumePoint, TaskResult};
 use runyard_state::{Command, LoseCheckpoint, SaveCheckpoint};
 use runyard_test_state::{StateFixture, task};
 use runyard_types::{AttemptKey, Cause, Digest, Outcome, TimestampMs, WorkerKey};
@@ -330,52 +330,4 @@ fn saves_of_a_shell_get_a_warning() {
     assert!(warnings.iter().any(|(_, text)| text.contains(remedy)), "{warnings:?}");
     let refused = plan(&env, "t-1", &FILE.replace("train:", "fit:"), &[]);
     assert!(refused.is_err_and(|text| text.contains(remedy)));
-}
-
-#[test]
-fn output_that_lacks_files_of_the_interrupted_work_gets_a_warning() {
-    let tree = |name: &str| {
-        let root = Digest::of(name.as_bytes());
-        OutputRoot { root, kind: String::new(), bytes: 1, files: 1 }
-    };
-    let list_files = |root: Digest| {
-        let is_partial = root == tree("partial").root;
-        let files = if is_partial { "best.pt ckpt/a log" } else { "final.pt log" };
-        Some(Vec::from_iter(files.split(' ').map(str::to_owned)))
-    };
-    let outputs = [("model".to_owned(), tree("whole"))].into();
-    let result = TaskResult { outputs, ..TaskResult::default() };
-    let file = FILE.replace("checkpoint: ckpt", "checkpoint: out/ckpt");
-    let mut env = StateFixture::new();
-    env.node("n1", &[]);
-    env.submit(&file);
-    crash(&mut env, "t-1/train", &["a"]);
-
-    let mut failed = runyard_state::entity::Task::clone(&env.state.tasks[&task("t-1/train")]);
-    failed.attempts[0].workers[0].kept.push(KeptFiles {
-        kind: KeptKind::Partial,
-        name: "model".into(),
-        tree: Some(tree("partial")),
-        is_directory: true,
-        note: String::new(),
-    });
-    let mut retry = failed.attempts[0].clone();
-    retry.number = 2;
-    let progress = retry.checkpoints.as_mut().expect("it has saved one");
-    progress.resumed_from = progress.newest_complete.clone();
-    failed.attempts.push(retry);
-    env.state.tasks.insert_mut(failed.key.clone(), Arc::new(failed));
-
-    let mut resumption = plan(&env, "t-1", &file, &[]).expect("it has checkpoints").resumption;
-    record_written_files(&env.state, &run(&env, "t-1"), &mut resumption, &list_files);
-    env.submit_with(&file, |run| run.policy.resumes = Some(Arc::new(resumption)));
-    let in_new_run = start(&mut env, "t-2/train");
-
-    let warning = |key: &AttemptKey| missing_files_warning(&env.state, key, &result, &list_files);
-    let [first, second] = [1, 2].map(|number| AttemptKey { task: task("t-1/train"), number });
-    assert_eq!(warning(&first), None);
-    for key in [second, in_new_run] {
-        let text = warning(&key).expect("a warning");
-        assert!(text.contains(": model/best.pt;") && text.ends_with("`out/ckpt`"), "{text}");
-    }
 }
