@@ -4,7 +4,8 @@ use std::path::Path;
 
 use runyard_blobs::RelPath;
 use runyard_blobs::files::{ExcludeFilter, RootDir};
-use runyard_proto::agent::WorkerSpec;
+use runyard_pipeline::output_path::{literal_dir, path_in_folder};
+use runyard_proto::agent::{OutputSpec, WorkerSpec};
 
 use super::file_walk::{ENTRIES_MAX, path_below, walk};
 use super::input_plan::destination_of;
@@ -25,6 +26,15 @@ pub(super) fn list(spec: &WorkerSpec, work: &Path) -> Vec<RelPath> {
     for output in &spec.outputs {
         // An invalid output fails the stage at its end.
         let Ok(filter) = ExcludeFilter::new(&output.exclude) else { continue };
+        if let Some(folder) = taken_folder(&root, output) {
+            walk(&root, &folder, ENTRIES_MAX, |visited| {
+                let is_wanted = !is_restored(&visited.path)
+                    && path_in_folder(folder.as_str(), visited.path.as_str())
+                        .is_some_and(|name| !filter.excludes(name, visited.is_dir));
+                files.extend((is_wanted && !visited.is_dir).then(|| visited.path.clone()));
+                is_wanted
+            });
+        }
         let Ok(found) = output_files::find(work, output, &spec.inputs) else { continue };
 
         for entry in found.entries.iter().filter(|entry| !is_restored(entry)) {
@@ -46,9 +56,19 @@ pub(super) fn list(spec: &WorkerSpec, work: &Path) -> Vec<RelPath> {
     files
 }
 
+/// Returns the folder whose files `with-folder` adds to `output`, even if its own file does not exist yet.
+fn taken_folder(work: &RootDir, output: &OutputSpec) -> Option<RelPath> {
+    let path = RelPath::parse(&output.path).ok()?;
+    if !output.takes_folder || work.open_dir(&path).is_ok() {
+        return None;
+    }
+    let literal = RelPath::parse(literal_dir(path.as_str())).ok()?;
+    if literal == path { path.parent_and_name().map(|(parent, _)| parent) } else { Some(literal) }
+}
+
 #[cfg(test)]
 mod tests {
-    use runyard_proto::agent::{Checkpoints, OutputSpec};
+    use runyard_proto::agent::Checkpoints;
 
     use super::*;
 
@@ -72,5 +92,10 @@ mod tests {
         let listed = list(&spec, work.path());
         let listed: Vec<_> = listed.iter().map(RelPath::as_str).collect();
         assert_eq!(listed, ["out/best.pt", "out/plots/loss.png", "report.md"]);
+
+        let path = "out/plots/later.pt".into();
+        let outputs = vec![OutputSpec { path, takes_folder: true, ..OutputSpec::default() }];
+        let listed = list(&WorkerSpec { outputs, ..spec }, work.path());
+        assert!(listed.iter().map(RelPath::as_str).eq(["out/plots/loss.png"]));
     }
 }

@@ -4,6 +4,7 @@
 //! A *save* is the set of files that the stage writes at one time. A *snapshot* is the copy of the
 //! directory that is uploaded as a checkpoint, and its `step` is its name.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -104,8 +105,7 @@ impl FolderWatcher {
 
     /// Resumes watching a stage that an earlier agent process started.
     pub(in crate::checkpoints) fn adopt(ctx: &CheckpointContext, path: RelPath) -> Self {
-        let bytes = std::fs::read(ctx.worker_dir.join(INDEX_FILE)).unwrap_or_default();
-        let (index, manifest) = serde_json::from_slice(&bytes).unwrap_or_default();
+        let (index, manifest) = load_index(&ctx.worker_dir);
         let watcher = Self::new(ctx, path, index, manifest);
         watcher.report_saved(ctx);
         watcher
@@ -334,6 +334,16 @@ impl FolderWatcher {
     pub(in crate::checkpoints) fn final_warning(&self) -> Option<String> {
         self.failure.as_ref().map(|(reason, _)| reason.clone())
     }
+}
+
+fn load_index(worker_dir: &Path) -> (SnapshotIndex, FolderManifest) {
+    let bytes = std::fs::read(worker_dir.join(INDEX_FILE)).unwrap_or_default();
+    serde_json::from_slice(&bytes).unwrap_or_default()
+}
+
+/// Returns the paths of the output files that a prepared worker got from its checkpoint. Blocks.
+pub(crate) fn restored_outputs(worker_dir: &Path) -> BTreeSet<String> {
+    load_index(worker_dir).1.outputs.files.into_keys().collect()
 }
 
 /// Completes a snapshot with the worker's outputs. Blocks.

@@ -216,10 +216,14 @@ impl<'a> FileSearch<'a> {
     }
 
     fn save_start_paths(&self) -> Option<()> {
+        // What an earlier attempt wrote counts as written by this one.
+        let restored = crate::checkpoints::restored_outputs(self.folder);
         let mut listing = String::new();
         let gaps = walk(&RootDir::open(&self.work).ok()?, &RelPath::default(), ENTRIES_MAX, |it| {
             let stamp = it.entry.metadata().map(|file| stamp(&file)).unwrap_or_default();
-            listing.extend([it.path.as_str(), "\0", &stamp, "\0"]);
+            if !restored.contains(it.path.as_str()) {
+                listing.extend([it.path.as_str(), "\0", &stamp, "\0"]);
+            }
             !self.is_ignored(it)
         });
 
