@@ -40,7 +40,7 @@ while [ "$step" -lt 12 ]; do
     sleep 0.1
   done
 done
-mkdir out
+mkdir -p out
 echo "$step" > out/step
 "#;
 

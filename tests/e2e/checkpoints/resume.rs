@@ -13,7 +13,7 @@ while [ "$step" -lt 4 ]; do
   echo "{\"step\": $step, \"loss\": $step}" >> "$RUNYARD_METRICS"
   mkdir ckpt/.new; echo "$step" > ckpt/.new/state; mv ckpt/.new "ckpt/step-$step"
 done
-mkdir out; echo "$step" > out/weights
+mkdir -p out; echo "$step" > out/weights
 "#;
 
 const PIPELINE: &str = r#"version: 3

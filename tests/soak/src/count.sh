@@ -12,5 +12,5 @@ while [ "$step" -lt "$last" ]; do
   fi
   sleep 0.1
 done
-mkdir out
+mkdir -p out
 echo "$step" > out/steps
