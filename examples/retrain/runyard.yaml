@@ -12,6 +12,7 @@ defaults:
 stages:
   prepare:
     run: python prepare.py "$RUNYARD_PARAM_SHUFFLE"
+    cache: true   # an alarm's run would repeat a stage without inputs
     outputs: { train: train, test: test }
 
   train:

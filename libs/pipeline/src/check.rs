@@ -28,11 +28,11 @@ mod sweeps;
 mod test_definitions;
 mod variables;
 
-use runyard_types::PipelineName;
+use runyard_types::{OnAlarm, PipelineName};
 
 pub(crate) use self::args::{args_spans, check_false_values};
-use crate::model::{Pipeline, Stage};
-use crate::read::{PipelineDraft, ReadContext};
+use crate::model::{Pipeline, Stage, StageKind};
+use crate::read::{PipelineDraft, ReadContext, StagePart};
 use crate::seeds::expand_seeds;
 
 /// Validates the draft from the first pass and builds the pipeline. Returns `None` if the graph has
@@ -70,6 +70,8 @@ pub(crate) fn check(cx: &mut ReadContext<'_>, mut draft: PipelineDraft) -> Optio
     drift::resolve_baselines(cx, &mut draft, &order);
     let seed_counts = seeds::check(cx, &draft, &order);
 
+    mark_repeated_stages(&mut draft);
+
     let name: PipelineName = draft.name?;
     let mut stages: Vec<Option<Stage>> =
         draft.stages.into_iter().map(|draft| Some(graph::into_stage(draft))).collect();
@@ -93,4 +95,18 @@ pub(crate) fn check(cx: &mut ReadContext<'_>, mut draft: PipelineDraft) -> Optio
         assumed_goals: Vec::new(),
         experiments: draft.experiments,
     })
+}
+
+/// Marks the stages that a scheduled run or an alarm's run repeats.
+fn mark_repeated_stages(draft: &mut PipelineDraft) {
+    let runs_on_alarm = (draft.stages.iter().filter_map(|it| it.stage.deploy()))
+        .any(|deploy| deploy.options.watch.on_alarm == OnAlarm::Run);
+    if draft.triggers.schedule.is_empty() && !runs_on_alarm {
+        return;
+    }
+
+    for it in draft.stages.iter_mut().filter(|it| !it.spans.contains_key(&StagePart::Cache)) {
+        let stage = &mut it.stage;
+        stage.reruns_if_empty |= stage.kind == StageKind::Task && stage.inputs.is_empty();
+    }
 }

@@ -34,8 +34,8 @@ macro_rules! codes {
 
 /// The codes of warnings that are never reported. `ignore-warnings:` still accepts them.
 pub(crate) const RETIRED_WARNINGS: &[&str] = &[
-    "RY0504", "RY0505", "RY0516", "RY0517", "RY0523", "RY0531", "RY0601", "RY0602", "RY0603",
-    "RY0604", "RY0605", "RY0606", "RY0607",
+    "RY0504", "RY0505", "RY0516", "RY0517", "RY0523", "RY0531", "RY0545", "RY0601", "RY0602",
+    "RY0603", "RY0604", "RY0605", "RY0606", "RY0607",
 ];
 
 codes! {
@@ -335,10 +335,6 @@ codes! {
          wrong `goal`, a worse model passes.";
     PointsWithoutShare = "RY0532", "margin in points on a metric that is not a share",
         "`1pt` means 0.01. For a metric from 0 to 100, such as BLEU, one point is `margin: 1`.";
-    CachedOnSchedule = "RY0545", "scheduled runs take a first stage from the cache",
-        "A stage runs again only if its code, parameters or inputs change. Runyard cannot see a database or \
-         an API that the command reads, so each scheduled run would get the first run's data. Add `cache: \
-         false`, or let the schedule's `date` set a parameter that the stage uses.";
     FixedDefaultDate = "RY0546", "a trigger runs for the default date",
         "Only a schedule's `date` sets the date parameter. Other triggers use its default, so each of their \
          runs works on that one day. Use a default that is no date, such as `latest`, and handle it in the \

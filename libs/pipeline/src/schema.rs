@@ -395,7 +395,8 @@ schema_maps! {
         /// The timeout for each attempt. Default: none.
         timeout: Option<Duration>,
         /// Whether to reuse the result of an identical earlier stage. Default: true, or false for
-        /// an exclusive stage and for one that left no outputs, results or metrics.
+        /// an exclusive stage, for one that left no outputs, results or metrics, and for one without
+        /// inputs in a run that a schedule or an alarm started.
         cache: Option<bool>,
         /// An ad hoc run whose result the stage takes without running, as long as it has that run's
         /// files, command, variables, inputs and packages. `runyard init --from-run` writes it.

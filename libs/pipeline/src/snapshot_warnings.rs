@@ -7,7 +7,7 @@ use crate::diagnostic::excerpt;
 use crate::model::{Pipeline, Python, Stage, StageWarning};
 use crate::output_path::{self, OutputMatcher};
 use crate::path_warnings::path_warnings;
-use crate::schedule_warnings::{cached_on_schedule, fixed_default_date};
+use crate::schedule_warnings::fixed_default_date;
 use crate::script::InvokedKind;
 use crate::snapshot_paths::{FreshPathMatcher, invoked_files, unmatched_code_patterns};
 
@@ -34,7 +34,6 @@ pub fn all_snapshot_warnings(pipeline: &Pipeline, paths: &[&str]) -> Vec<StageWa
             (Code::FileNotInSnapshot, unusable_scripts(stage, paths)),
             (Code::FileNotInSnapshot, Vec::from_iter(missing_file(stage, paths))),
             (Code::OldOutputFiles, Vec::from_iter(uncleared_match(stage, paths))),
-            (Code::CachedOnSchedule, Vec::from_iter(cached_on_schedule(pipeline, stage))),
             (Code::FixedDefaultDate, Vec::from_iter(fixed_default_date(pipeline, stage))),
             (Code::SuspiciousPath, path_warnings(stage)),
         ];

@@ -1,5 +1,6 @@
 //! Observes what a worker reads, for the stage cache.
 
+mod host;
 mod hub_watch;
 mod snapshot_watch;
 
@@ -10,6 +11,7 @@ use runyard_blobs::TreeListing;
 use runyard_transport::task::blocking;
 use runyard_types::{OpenedFiles, TaskReads};
 
+pub(super) use self::host::watch_except;
 use self::hub_watch::HubWatch;
 use self::snapshot_watch::SnapshotWatch;
 use super::{WorkerContext, WorkerHandle};
@@ -60,29 +62,24 @@ pub(super) fn take_snapshot_watch(part: &WorkerHandle) -> Option<SnapshotWatch> 
     part.reads.snapshot.lock().unwrap_or_else(PoisonError::into_inner).take()
 }
 
-/// Called just before the shim of `part`, a worker or its evaluation server, is launched. Blocks.
-pub(super) fn before_start(_ctx: &WorkerContext, part: &WorkerHandle) {
-    if !is_observed(part) {}
-}
-
 /// Ends the observation of a worker without processes, also of an adopted one. Only the first call
 /// counts. It must follow the upload of the outputs, which can be links to files of the snapshot.
 pub(super) async fn after_exit(ctx: &Arc<WorkerContext>, worker: &Arc<WorkerHandle>) {
     if !is_pending(worker) {
         return;
     }
-    let (ctx, handle) = (ctx.clone(), worker.clone());
-    let reads = blocking(move || collect(&ctx, &handle)).await.unwrap_or_default();
+    let handle = worker.clone();
+    let mut reads = blocking(move || collect(&handle)).await.unwrap_or_default();
+    reads.host = Box::pin(host::fingerprints(ctx, worker, &reads)).await;
     worker.reads.result.get_or_init(|| reads);
 }
 
 /// Returns what a worker and its server have read. Blocks.
-fn collect(_ctx: &WorkerContext, worker: &WorkerHandle) -> TaskReads {
+fn collect(worker: &WorkerHandle) -> TaskReads {
     let files = opened_files(worker);
     let server_files = worker.server.as_deref().and_then(opened_files);
     let hub_watch = worker.reads.hub.lock().unwrap_or_else(PoisonError::into_inner).take();
     let hub_models = hub_watch.map(HubWatch::finish).unwrap_or_default();
-    // `files` and `server_files` are exact here. They are folded afterwards.
     TaskReads { files, server_files, hub_models, ..TaskReads::default() }.bounded()
 }
 

@@ -130,8 +130,6 @@ fn launch(
         worker.disk_at_start.get_or_init(|| disk);
     }
 
-    reads::before_start(ctx, worker);
-
     // Release the port so that the stage can bind it.
     drop(prepared);
     ctx.host.launcher.launch(shim_dir.path(), secrets.pairs()).map_err(|error| match error {
@@ -436,6 +434,7 @@ fn host_process_spec(
             &enforced_by_cgroup,
             needs_cgroup_to_kill,
         ),
+        watch_host_except: reads::watch_except(ctx, worker),
         rlimits: rlimits(),
         ..WorkerSpec::default()
     }

@@ -105,8 +105,9 @@ pub struct Stage {
     pub timeout: Option<DurationMs>,
     /// Whether to reuse an earlier result with the same cache key.
     pub cache: bool,
-    /// Whether the stage runs again if its cached result has nothing to restore. From version 3, this is
-    /// set unless the file says `cache: true`, or declares outputs or results.
+    /// Whether the stage runs again if its cached result has nothing to restore, or if it has no input
+    /// and a schedule or an alarm started the run. From version 3, this is set where either can happen,
+    /// unless the file says `cache: true`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub reruns_if_empty: bool,
     /// The ad hoc run whose result the stage takes, if it would do the same work.

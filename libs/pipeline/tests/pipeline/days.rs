@@ -125,27 +125,6 @@ fn date_parameter_takes_a_date_or_its_default() {
 }
 
 #[test]
-fn first_stage_that_a_schedule_never_runs_again_gives_a_warning() {
-    let warns = |file: &str| {
-        snapshot_warnings(&accepted(file).pipeline, &[], &[]).concat().contains("`cache: false`")
-    };
-    assert!(!warns(SCHEDULED));
-    assert!(warns(&SCHEDULED.replace("run: train", "run: train $RUNYARD_PARAM_DAY")));
-
-    let undated = SCHEDULED.replace(", date: { param: day, days-before: 1 }", "");
-    for (keys, expected) in [
-        ("", true),
-        ("inputs: { d: 'dataset://d@1' },", true),
-        ("inputs: { d: 'dataset://d' },", false),
-        ("inputs: { d: 's3://lake/d/' },", false),
-        ("cache: false,", false),
-    ] {
-        let file = undated.replace("run: export,", &format!("run: export, {keys}"));
-        assert_eq!(warns(&file), expected, "{keys}");
-    }
-}
-
-#[test]
 fn trigger_that_always_gets_the_default_date_gives_one_warning() {
     for (default, trigger, expected) in [
         ("'2026-03-01'", "", 0),

@@ -25,7 +25,7 @@ pub(super) fn find(
     let words = [&spec.command].into_iter().chain(&spec.argv).chain(spec.env.values());
     let mut text = words.map(String::as_str).collect::<Vec<_>>().join("\n");
 
-    let (mut links, mut entry_count, mut file_count) = (Vec::new(), 0, 0);
+    let (mut links, mut entry_count, mut file_count) = (Vec::<PathBuf>::new(), 0, 0);
     let mut folders = VecDeque::from([work.to_owned()]);
     while let Some(folder) = folders.pop_front().filter(|_| entry_count < ENTRIES_MAX) {
         for entry in std::fs::read_dir(folder).into_iter().flatten().flatten().take(ENTRIES_MAX) {
@@ -35,7 +35,7 @@ pub(super) fn find(
             if kind.is_dir() {
                 folders.push_back(path);
             } else if kind.is_symlink() {
-                links.push(entry);
+                links.push(path);
             } else if kind.is_file()
                 && opened.is_none_or(|it| it.contains(&name))
                 && file_count < FILES_MAX
@@ -48,8 +48,9 @@ pub(super) fn find(
         }
     }
 
-    let is_named = |link: &std::fs::DirEntry| text.contains(&*link.file_name().to_string_lossy());
-    let targets = links.into_iter().filter(is_named).filter_map(|it| it.path().read_link().ok());
+    links.truncate(FILES_MAX);
+    links.retain(|link| link.file_name().is_some_and(|it| text.contains(&*it.to_string_lossy())));
+    let targets = links.iter().filter_map(|link| link.read_link().ok());
     targets.filter(|target| target.is_absolute()).chain(paths_in(&text)).collect()
 }
 
