@@ -107,12 +107,20 @@ fn batches(items: Vec<(TaskKey, Resolution)>) -> Vec<Vec<(TaskKey, Resolution)>>
     batches
 }
 
+/// How a dry run resolves a task whose cached result depends on what only an agent can check.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum UncheckedResult {
+    Runs,
+    IsRestored,
+}
+
 /// Resolves the waiting tasks of a hypothetical run, for a plan. Records nothing.
 pub fn dry_run(
     ctx: &ControllerContext,
     state: &State,
     run: &Run,
     files: &[CodeFile],
+    unchecked: UncheckedResult,
 ) -> Vec<(TaskKey, Resolution)> {
     let mut items = Vec::new();
     let stages = state
@@ -141,6 +149,7 @@ pub fn dry_run(
                 images: &mut images,
                 mounts: MountPolicy::AssumeUnchanged,
                 planned_files: Some(files),
+                unchecked,
             };
 
             let decision = decide(ctx, state, run, stage, task, resolvers);
@@ -207,6 +216,7 @@ fn resolutions(
                 images: &mut images,
                 mounts: MountPolicy::AskAgent,
                 planned_files: None,
+                unchecked: UncheckedResult::Runs,
             };
             // An outage of the store must neither fail the task nor count as a cache miss.
             let decision =
@@ -257,7 +267,7 @@ fn resolve_approval(ctx: &ControllerContext, state: &State, key: &TaskKey) -> Re
             Some(root) => content_key::list_snapshot_files(&ctx.store, &run.project, root).ok(),
             None => Some(Vec::new()),
         };
-        files.map(|files| dry_run(ctx, trial, run, &files)).unwrap_or_default()
+        files.map(|files| dry_run(ctx, trial, run, &files, UncheckedResult::Runs)).unwrap_or_default()
     };
     let read_file = |run: &Run, root, path: &str| read_warm_up_file(ctx, run, root, path);
     request_or_waive(state, key, &resolve, &read_file, &*ctx.store)
@@ -279,6 +289,7 @@ struct ResolveContext<'a, 'f> {
     mounts: MountPolicy,
     /// The files of a plan's code snapshot.
     planned_files: Option<&'f [CodeFile]>,
+    unchecked: UncheckedResult,
 }
 
 /// The result of resolving one task.
@@ -320,7 +331,7 @@ fn decide_from(
     point: Option<&ResumePoint>,
     resolvers: &mut ResolveContext<'_, '_>,
 ) -> Result<ResolveDecision, ResolveFailure> {
-    let mounts = resolvers.mounts;
+    let (mounts, unchecked) = (resolvers.mounts, resolvers.unchecked);
     let ResolveContext {
         memo, history, git, built_in, selected, trees, images, planned_files, ..
     } = resolvers;
@@ -459,7 +470,10 @@ fn decide_from(
 
     let reason = match found {
         Ok(CacheHit { key, entry, status }) => match fingerprint_status.and(status) {
-            FingerprintStatus::Known => {
+            FingerprintStatus::Assumed(data) if unchecked == UncheckedResult::Runs => {
+                format!("restored if {data} is unchanged since {}, otherwise run", entry.attempt)
+            }
+            FingerprintStatus::Known | FingerprintStatus::Assumed(_) => {
                 return Ok(ResolveDecision::Resolved(Resolution::Restore {
                     content_key: key,
                     inputs,
@@ -468,9 +482,6 @@ fn decide_from(
                 }));
             }
             FingerprintStatus::InProgress => return Ok(ResolveDecision::Later),
-            FingerprintStatus::Assumed(data) => {
-                format!("restored if {data} is unchanged since {}, otherwise run", entry.attempt)
-            }
             FingerprintStatus::Unknown(reason) => reason,
         },
         Err(Some(reason)) => reason,

@@ -51,6 +51,8 @@ struct ChangedFile {
 enum Change {
     Added,
     Edited,
+    /// Its executable bit differs.
+    Mode,
     Deleted,
 }
 
@@ -77,6 +79,7 @@ impl ChangedFiles {
                     change: match pair {
                         [None, _] => Change::Added,
                         [_, None] => Change::Deleted,
+                        [Some(old), Some(new)] if old.executable != new.executable => Change::Mode,
                         _ => Change::Edited,
                     },
                     is_listed: is_example || code.matches(path),
@@ -101,7 +104,7 @@ impl ChangedFiles {
         });
 
         self.files.iter().filter_map(move |file| {
-            // A failed look-up is invisible, so a name counts without having been opened.
+            // `stat` and a failed look-up are invisible, so a name or a mode counts without an open.
             let is_name = file.change != Change::Edited && !file.is_incidental;
             let doubt = match opened {
                 _ if file.is_listed => "",
@@ -116,7 +119,7 @@ impl ChangedFiles {
             };
             let change = match file.change {
                 Change::Added => " (new)",
-                Change::Edited => "",
+                Change::Edited | Change::Mode => "",
                 Change::Deleted => " (deleted)",
             };
             Some(format!("{FileSource}{}{change}{doubt}", file.path))
@@ -125,7 +128,8 @@ impl ChangedFiles {
 }
 
 /// Returns a test for the files that count only if `stage` opened them: READMEs, pipeline files, what
-/// `init` writes, the pipeline's tests, and the files at the stage's outputs, which it starts without.
+/// `init` writes, the pipeline's tests, the stage's `file:` inputs, and the files at its outputs, which it
+/// starts without.
 fn incidental_files<'a>(pipeline: &'a Pipeline, stage: &'a Stage) -> impl Fn(&str) -> bool {
     let tests = pipeline.stages.iter().filter_map(|it| it.test.as_ref());
     let tests: Vec<PathPatterns> = tests.map(test_file_patterns).collect();
@@ -139,6 +143,7 @@ fn incidental_files<'a>(pipeline: &'a Pipeline, stage: &'a Stage) -> impl Fn(&st
             || path == EVALUATION_SCRIPT
             || tests.iter().any(|files| files.matches(path))
             || pipeline.stages.iter().any(|it| is_example(it, path))
+            || stage.inputs.values().any(|input| input.source.holds_file(path))
             || stage.outputs.values().any(|output| Path::new(path).starts_with(&output.path))
             || patterns.iter().any(|pattern| pattern.covers(path))
     }
@@ -189,7 +194,8 @@ stages:
         let reads = TaskReads { files, ..TaskReads::default() };
         for (keys, old, new, expected) in [
             ("", "=1", "=2", "file lib.py, file train.py"),
-            ("", "lib.py=1", "lib.py=1x", "file lib.py"),
+            ("", "serve.py=1", "serve.py=1x", "file serve.py"),
+            ("inputs: { days: file:days }", "README.md=1", "days/2/a.csv=1", ""),
             ("", "serve.py", "app.py", "file app.py (new), file serve.py (deleted)"),
             ("", "README.md=1", "test/a.csv=1 out/m=1 runyard_eval.py=1 .runyardignore=1", ""),
             ("code: [serve.py]", "=1", "=2", "file lib.py, file serve.py, file train.py"),

@@ -2,6 +2,7 @@
 
 pub(super) mod predict;
 
+use runyard_controllers::resolve::UncheckedResult;
 use runyard_leader::deploy::held_gpus::held_gpus;
 use runyard_leader::scheduling::end_times::RequiredTime;
 use runyard_leader::scheduling::placement::{cluster_snapshot, without_allocations};
@@ -40,7 +41,7 @@ fn build_plan(
         earlier_run::validate(ctx, earlier_runs, request, BlobRequirement::DigestOnly)?;
     let view = ctx.replicated.local_view();
     let prediction = grpc_status::with_available_store(|| {
-        predict(ctx, &view.state, view.index, &submission, request)
+        predict(ctx, &view.state, view.index, &submission, request, UncheckedResult::Runs)
     })??;
     submission.warnings.extend(prediction.warnings);
     submission.warnings.extend(submit::describe_uncached_upstream(ctx, &submission, request)?);

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use runyard_controllers::resolve::UncheckedResult;
 use runyard_leader::resume::{
     ResumePlan, changed_inputs_warning, is_worth_resuming, plan_resume, repeat_trials,
 };
@@ -47,7 +48,7 @@ pub(super) fn resume_from(
 ) -> Result<(), Status> {
     let warnings = pin_checkpoints(ctx, state, earlier, submission)?;
     let view = ctx.replicated.local_view();
-    let prediction = predict(ctx, &view.state, view.index, submission, request)?;
+    let prediction = predict(ctx, &view.state, view.index, submission, request, UncheckedResult::Runs)?;
     let is_cached = |stage: &StageName| prediction.stages.get(stage).is_some_and(|it| it.cached);
 
     let relevant = warnings.into_iter().filter(|(stage, _)| !is_cached(stage));

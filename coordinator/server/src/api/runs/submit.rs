@@ -6,6 +6,7 @@ mod verdict_warnings;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use runyard_controllers::resolve::UncheckedResult;
 use runyard_controllers::sweep::check_earlier_sweeps;
 use runyard_leader::deploy::warnings::deploy_stage_warnings;
 use runyard_leader::release::{CodeSnapshots, pipeline_to_record};
@@ -582,7 +583,7 @@ pub(super) fn describe_uncached_upstream(
     }
 
     let view = ctx.replicated.local_view();
-    let prediction = predict(ctx, &view.state, view.index, submission, request)?;
+    let prediction = predict(ctx, &view.state, view.index, submission, request, UncheckedResult::IsRestored)?;
     let cached_upstream = submission
         .pipeline
         .stages

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use runyard_controllers::resolve::dry_run;
+use runyard_controllers::resolve::{UncheckedResult, dry_run};
 use runyard_controllers::sweep::ProjectSweepStore;
 use runyard_leader::sweep::{advance_sweep, summarize_sweep};
 use runyard_pipeline::ApproverRole;
@@ -77,6 +77,7 @@ pub(crate) fn predict(
     raft_index: u64,
     submission: &ValidatedSubmission,
     request: &SubmitRequest,
+    unchecked: UncheckedResult,
 ) -> Result<CachePrediction, Status> {
     // Cloning is O(1): entities are shared.
     let mut state = state.clone();
@@ -108,7 +109,7 @@ pub(crate) fn predict(
         ProjectSweepStore::for_plan(&ctx.store, &submission.project, &submission.code_files);
     // Each round resolves at least one task or advances a sweep, or is the last.
     while let Some(run) = state.run(&submission.project, &name).cloned() {
-        let items = dry_run(&ctx.controller_context(), &state, &run, &submission.code_files);
+        let items = dry_run(&ctx.controller_context(), &state, &run, &submission.code_files, unchecked);
         if items.is_empty() {
             let step = sweep_step(ctx, &state, &run, &sweep_store);
             if step.is_some_and(|step| applier.apply(&mut state, step).is_ok()) {
