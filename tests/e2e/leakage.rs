@@ -95,7 +95,11 @@ const IN_SNAPSHOT: &str = r#"version: 3
 name: seen
 defaults: { resources: { cpu: 0.1 } }
 stages:
+  clean:
+    run: cat train.csv > clean.csv
+    outputs: { rows: clean.csv }
   train:
+    inputs: { rows: clean.rows }
     run: cat train.csv test.csv train/* > model
     outputs: { model: model }
   eval:

@@ -40,19 +40,22 @@ pub(super) async fn find(
     let (loaded, stage) = (current.clone(), evaluation.clone());
     let list = move |store: &BlobStore| {
         let files = read_files(store, (&*loaded.state, &*loaded.run), &stage);
-        (copied_files(&files), files)
+        (files.training.iter().find_map(|read| copied_files(&files.test, read)), files)
     };
-    let (mut found, mut files) = read_store(&ctx.store, list).await?;
-    if files.test.is_empty() && evaluation.examples.is_none() {
+    let (mut found, ReadFiles { test, training, mut unlisted }) =
+        read_store(&ctx.store, list).await?;
+    if test.is_empty() && evaluation.examples.is_none() {
         return Ok(None);
     }
-    if found.is_none() {
-        found =
-            copied_rows(ctx, &current.run.project, &mut files, test_columns(evaluation)).await?;
+    for read in &training {
+        if found.is_none() {
+            let (project, columns) = (&current.run.project, test_columns(evaluation));
+            found = copied_rows(ctx, project, (&test, read), columns, &mut unlisted).await?;
+        }
     }
 
-    if !files.unlisted.is_empty() {
-        let names = first_five(&files.unlisted, str::to_owned);
+    if !unlisted.is_empty() {
+        let names = first_five(&unlisted, str::to_owned);
         let text = format!("The search for the test in the training data left out {names}.");
         record.remarks.push(Remark::note(text));
     }
@@ -69,7 +72,7 @@ pub(super) async fn find(
 /// The counts, what they count, and the location of a training file with a copy.
 type Finding = (Copies, &'static str, String);
 
-fn copied_files(ReadFiles { test, training, .. }: &ReadFiles) -> Option<Finding> {
+fn copied_files(test: &LocatedFiles, training: &LocatedFiles) -> Option<Finding> {
     let contents = |files: &LocatedFiles| files.keys().map(|(_, id)| *id).collect::<Vec<_>>();
     let trained_on: Vec<_> = contents(training).into_iter().zip(0..).collect();
     let copies = Copies::count(&contents(test), &trained_on)?;
@@ -83,8 +86,9 @@ fn copied_files(ReadFiles { test, training, .. }: &ReadFiles) -> Option<Finding>
 async fn copied_rows(
     ctx: &ControllerContext,
     project: &ProjectName,
-    ReadFiles { test, training, unlisted }: &mut ReadFiles,
+    (test, training): (&LocatedFiles, &LocatedFiles),
     columns: TestColumns,
+    unlisted: &mut BTreeSet<String>,
 ) -> Result<Option<Finding>, Status> {
     let mut tables = tables_within_limit(test, unlisted);
     let test_count = tables.len();

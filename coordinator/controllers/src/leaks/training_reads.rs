@@ -23,8 +23,9 @@ pub(crate) type LocatedFiles = BTreeMap<(String, Digest), FileEntry>;
 #[derive(Default)]
 pub(crate) struct ReadFiles {
     pub(crate) test: LocatedFiles,
-    /// Has no file of the test itself, which a training may open to validate.
-    pub(crate) training: LocatedFiles,
+    /// What each stage has read, without the test itself, which a training may open to validate. Together,
+    /// the rows that one stage passes to the next would look like rows that repeat by chance.
+    pub(crate) training: Vec<LocatedFiles>,
     /// Describes the data that could not be listed.
     pub(crate) unlisted: BTreeSet<String>,
 }
@@ -52,8 +53,10 @@ pub(crate) fn read_files(
 
     // The stage that splits the data has read the test data, of course.
     let others = read.into_iter().filter(|(name, _)| !makers.contains(*name));
-    let training = others.flat_map(|(_, files)| files).filter(|(key, _)| !test.contains_key(key));
-    let training = training.collect();
+    let mut training = Vec::from_iter(others.map(|(_, files)| files));
+    for files in &mut training {
+        files.retain(|key, _| !test.contains_key(key));
+    }
     ReadFiles { test, training, unlisted: lister.unlisted }
 }
 
@@ -130,9 +133,10 @@ impl Lister<'_> {
         let opened = self.opened_by(stage);
         let mut files = self.snapshot_files(|path| opened.contains(path));
         // Opens in an input are not observed, so a name such as `val` must show what is not learned from.
-        for (name, input) in stage.inputs.iter().filter(|(name, _)| !is_held_out(name.as_str())) {
+        for (name, input) in stage.inputs.iter().filter(|(name, _)| !only_validates(name.as_str()))
+        {
             let of_input = self.input_files(stage, name.as_str(), input).into_iter();
-            files.extend(of_input.filter(|(_, file)| !is_held_out(file.path.as_str())));
+            files.extend(of_input.filter(|(_, file)| !only_validates(file.path.as_str())));
         }
         files
     }
@@ -187,6 +191,11 @@ impl Lister<'_> {
     }
 }
 
+/// Returns whether a path or an input's name is like `val`, and unlike `train_val`.
+fn only_validates(name: &str) -> bool {
+    is_held_out(name) && !name.to_ascii_lowercase().contains("train")
+}
+
 fn locate<'a>(source: &str, files: impl Iterator<Item = &'a FileEntry>) -> LocatedFiles {
     let located =
         |file: &FileEntry| ((location(source, file.path.as_str()), file.chunks.id), file.clone());
@@ -210,6 +219,12 @@ fn location(source: &str, path: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn file_that_is_also_named_for_training_is_compared() {
+        assert!(only_validates("val/1.jpg"));
+        assert!(!only_validates("train_val.csv") && !only_validates("test-split/Train.csv"));
+    }
 
     #[test]
     fn file_has_one_location_through_every_source() {

@@ -2,7 +2,9 @@
 
 use std::ops::Range;
 
-use runyard_checks::{TestColumns, find_copied_rows};
+use runyard_checks::{Copies, TestColumns, find_copied_rows};
+
+use crate::samples::Random;
 
 fn table(header: &str, rows: Range<u32>, row: impl Fn(u32) -> String) -> (String, Vec<u8>) {
     let rows: String = rows.map(|number| row(number) + "\n").collect();
@@ -31,6 +33,34 @@ fn rows_that_repeat_by_chance_are_no_copies() {
     for values in [7, 300] {
         let side = |rows| table("id,x,label", rows, |it| format!("{it},{},a", it % values));
         assert_eq!(copied(&[side(0..100), side(100..9000)], &TestColumns::default()), None);
+    }
+}
+
+#[test]
+fn independent_samples_rarely_look_copied() {
+    let sources: [fn(&mut Random) -> u64; 5] = [
+        |random| random.below(8),
+        |random| random.below(1000),
+        |random| random.below(10_000),
+        |random| (1.0 - random.uniform()).powi(-5) as u64,
+        // Free text, of which a part comes from templates.
+        |random| {
+            let values = if random.uniform() < 0.1 { 50 } else { u64::MAX };
+            random.below(values)
+        },
+    ];
+
+    let mut random = Random::new(1);
+    for (source, draw) in sources.into_iter().enumerate() {
+        for (test_rows, training_rows) in [(20, 100), (20, 2000), (200, 50), (200, 1000)] {
+            let alarms = (0..100).filter(|_| {
+                let test = Vec::from_iter((0..test_rows).map(|_| draw(&mut random)));
+                let training = Vec::from_iter((0..training_rows).map(|_| (draw(&mut random), 0)));
+                Copies::count(&test, &training).is_some_and(|copies| copies.exceed_chance())
+            });
+            let alarms = alarms.count();
+            assert!(alarms <= 4, "source {source}, {test_rows} and {training_rows} rows: {alarms}");
+        }
     }
 }
 
