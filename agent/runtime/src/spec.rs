@@ -45,7 +45,7 @@ pub struct WorkerSpec {
     pub overlay: Option<WorkspaceOverlay>,
     /// A directory to mount as `/tmp` and `/var/tmp`, if a mount namespace is available.
     pub tmp: Option<PathBuf>,
-    /// A directory to mount also at [`runyard_types::STABLE_WORKSPACE`], in the private `/tmp`. It
+    /// A directory to mount also at [`runyard_types::STABLE_WORKSPACE`], in the private `/var/tmp`. It
     /// contains `cwd`, and the stage does not start without it.
     pub stable_workspace: Option<PathBuf>,
     /// Whether to give the stage a private `/dev/shm`, if a mount namespace is available.

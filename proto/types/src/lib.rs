@@ -58,5 +58,6 @@ pub use status::{ExitReport, Outcome};
 pub use units::{ByteSize, CpuMilli, DurationMs, GpuMilli, TimestampMs, UnitError};
 
 /// The path at which a stage with checkpoints sees its workspace in every attempt. It is in the stage's
-/// private `/tmp`, where no privilege is needed to create it, and hidden from `rm -r /tmp/*`.
-pub const STABLE_WORKSPACE: &str = "/tmp/.runyard";
+/// private `/var/tmp`, where no privilege is needed to create it. Under `/tmp`, it is only an empty directory,
+/// so a stage that cleans `/tmp` keeps its work.
+pub const STABLE_WORKSPACE: &str = "/var/tmp/.runyard";

@@ -192,7 +192,7 @@ fn list_sources(
     if plan.has_succeeded
         || plan.keeps_partial && (has_finished || undeclared::keeps_after_crash(&spec))
     {
-        sources.extend(undeclared::list(&folder, &spec, plan.has_model));
+        sources.extend(undeclared::list(&folder, &spec, plan));
     }
     sources.extend(FileSource::of_logger(SourceKind::Tensorboard, &workspace, event_files));
     sources

@@ -214,10 +214,12 @@ fn shim_spec(
     });
 
     // An engine can mount an overlay at only one path.
-    let can_mount_twice =
-        if image.is_some() { prepared.overlay.is_none() } else { has_private_tmp };
+    let can_mount_twice = || match image {
+        Some(_) => prepared.overlay.is_none(),
+        None => has_private_tmp && Path::new("/var/tmp").is_dir(),
+    };
     let workspace_root = worker.folder(&ctx.paths).join(worker_layout::WORKSPACE_DIR);
-    if spec.checkpoints.is_some() && can_mount_twice {
+    if spec.checkpoints.is_some() && can_mount_twice() {
         stable_path::apply(&workspace_root, &mut env);
     }
 

@@ -59,7 +59,7 @@ pub(crate) struct Args {
     /// Keep at most this much of changed files, the smallest first [default: all]
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     max_changes: Option<ByteSize>,
-    /// Idle timeout: stop the stage once it has had no session and no busy GPU for this long
+    /// Idle timeout: stop the stage once it has had no session and no busy CPU or GPU for this long
     /// [default: 30m]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     idle: Option<Duration>,

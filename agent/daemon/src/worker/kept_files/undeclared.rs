@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use runyard_blobs::RelPath;
 use runyard_blobs::files::{ENVIRONMENT_MARKERS, ExcludeFilter, RootDir, TOOL_CACHES};
 use runyard_pipeline::output_path::{OutputMatcher, path_in_folder};
-use runyard_proto::agent::{OutputSpec, WorkerSpec};
+use runyard_proto::agent::{KeepPlan, OutputSpec, WorkerSpec};
 use runyard_proto::unkept_notice::UNDECLARED_FILES;
 use runyard_runtime::workspace::Workspace;
 use runyard_text::{InvalidText, decode_text, numbered_checkpoint};
@@ -44,6 +44,8 @@ const UPLOAD_ENTRIES_MAX: usize = 10_000_000;
 const UPLOAD_FILES_MAX: usize = 100_000;
 /// The largest file that is taken for a possible credential.
 const CREDENTIAL_BYTES_MAX: u64 = 64 << 10;
+/// The endings of binary keys and key stores.
+const KEY_ENDINGS: [&str; 7] = [".der", ".jks", ".key", ".keystore", ".keytab", ".p12", ".pfx"];
 /// How a logged model's output appears among a worker's fresh paths.
 const LOGGED_MODEL_PREFIX: &str = "logged-model:";
 /// Directories of tools, besides hidden ones and `TOOL_CACHES`. W&B's runs are synced or kept.
@@ -83,18 +85,19 @@ pub(in crate::worker) async fn may_have_undeclared_files(
     blocking(search).await.unwrap_or(true)
 }
 
-/// Lists a worker's undeclared files, the newest first. If it `has_model`, its numbered checkpoints were
+/// Lists a worker's undeclared files, the newest first. Beside a model, its numbered checkpoints were
 /// only steps towards that, and are left out. Blocks.
-pub(super) fn list(folder: &Path, spec: &WorkerSpec, has_model: bool) -> Option<FileSource> {
+pub(super) fn list(folder: &Path, spec: &WorkerSpec, plan: &KeepPlan) -> Option<FileSource> {
     if !is_checked(spec) {
         return None;
     }
     let mut source = FileSearch::new(folder, spec).list_newest(UPLOAD_FILES_MAX)?;
-    for output in spec.outputs.iter().filter(|output| output.takes_folder) {
+    // A partial output lacks the files that `with-folder` adds.
+    for output in spec.outputs.iter().filter(|output| output.takes_folder && plan.has_succeeded) {
         let taken = find_with_folder(folder, spec, output).unwrap_or_default().entries;
         source.files.retain(|(path, _)| taken.binary_search(path).is_err());
     }
-    if has_model {
+    if plan.has_model {
         remove_numbered_checkpoints(&mut source);
     }
     if !spec.secrets.is_empty() {
@@ -146,17 +149,18 @@ fn remove_numbered_checkpoints(source: &mut FileSource) {
     }
 }
 
-/// Leaves out small text files, since a command may have written a secret to one. The agent no longer
-/// has the values to look for, and the command may have decoded them.
+/// Leaves out small text files and keys, since a command may have written a secret to one. The agent no
+/// longer has the values to look for, and the command may have decoded them.
 fn remove_possible_credentials(source: &mut FileSource) {
-    let is_small_text = |(path, _): &mut (RelPath, FileVersion)| {
-        stage_files::read(&source.root, path.as_str(), CREDENTIAL_BYTES_MAX)
-            .is_ok_and(|bytes| std::str::from_utf8(&bytes).is_ok())
+    let is_suspect = |(path, _): &mut (RelPath, FileVersion)| {
+        KEY_ENDINGS.iter().any(|ending| path.as_str().ends_with(ending))
+            || stage_files::read(&source.root, path.as_str(), CREDENTIAL_BYTES_MAX)
+                .is_ok_and(|bytes| std::str::from_utf8(&bytes).is_ok())
     };
-    let removed = Vec::from_iter(source.files.extract_if(.., is_small_text).map(|(path, _)| path));
+    let removed = Vec::from_iter(source.files.extract_if(.., is_suspect).map(|(path, _)| path));
     if !removed.is_empty() {
         source.notes.push(format!(
-            "left out {}: small text files may hold the stage's secrets, so only an output keeps them",
+            "left out {}: keys and small text files may hold the stage's secrets, so only an output keeps them",
             list_files(&removed)
         ));
     }

@@ -42,7 +42,11 @@ impl StartedWorker {
 
     /// Returns the sorted paths of the undeclared files, and the notes.
     fn listed(&self, has_model: bool) -> (String, String) {
-        let source = list(self.dir.path(), &self.spec, has_model).expect("listed");
+        self.listed_for(&KeepPlan { has_succeeded: true, has_model, ..KeepPlan::default() })
+    }
+
+    fn listed_for(&self, plan: &KeepPlan) -> (String, String) {
+        let source = list(self.dir.path(), &self.spec, plan).expect("listed");
         let mut paths = Vec::from_iter(source.files.iter().map(|(path, _)| path.as_str()));
         paths.sort_unstable();
         (paths.join(" "), source.notes.join("; "))
@@ -85,7 +89,7 @@ fn inputs_outputs_caches_and_scratch_files_are_not_undeclared() {
 fn code_is_not_kept_if_the_start_paths_are_unknown() {
     let worker = StartedWorker::new(WorkerSpec::default(), &["train.py"]);
     fs_err::remove_file(worker.dir.path().join(START_PATHS_FILE)).expect("removed");
-    assert!(list(worker.dir.path(), &worker.spec, false).is_none());
+    assert!(list(worker.dir.path(), &worker.spec, &KeepPlan::default()).is_none());
 }
 
 #[test]
@@ -118,12 +122,14 @@ fn downloaded_data_does_not_displace_the_model() {
 }
 
 #[test]
-fn stage_with_secrets_keeps_no_small_text_files() {
+fn stage_with_secrets_keeps_no_keys_or_small_text_files() {
     let spec = WorkerSpec { secrets: vec!["KEY".into()], ..WorkerSpec::default() };
     let worker = StartedWorker::new(spec, &[]);
     worker.write(&["key.json"]);
     worker.write_text("trees.json", &"x".repeat(100_000));
-    fs_err::write(worker.search().work.join("model.pkl"), [0x80, 4]).expect("written");
+    for name in ["model.pkl", "account.p12"] {
+        fs_err::write(worker.search().work.join(name), [0x80, 4]).expect("written");
+    }
 
     let (paths, note) = worker.listed(false);
     assert!(paths == "model.pkl trees.json" && note.contains("key.json"), "{paths}: {note}");
@@ -168,4 +174,6 @@ fn output_with_its_folder_takes_only_the_written_files_there() {
     let paths = Vec::from_iter(found.entries.iter().map(RelPath::as_str));
     assert_eq!(paths, ["m/labels.json", "m/new/a.json", "m/weights.pt"]);
     assert_eq!(worker.listed(true).0, "log.txt m/data/1");
+    let after_failure = worker.listed_for(&KeepPlan::default()).0;
+    assert_eq!(after_failure, "log.txt m/data/1 m/labels.json m/new/a.json");
 }
