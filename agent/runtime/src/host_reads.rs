@@ -57,6 +57,16 @@ pub struct HostReads {
 }
 
 impl HostReads {
+    /// Returns the folders with so many of `files`, the opened or the written ones, that more may be missing.
+    pub fn full_folders(files: &BTreeSet<PathBuf>) -> BTreeSet<&Path> {
+        let mut counts = BTreeMap::<&Path, usize>::new();
+        for folder in files.iter().filter_map(|file| file.parent()) {
+            *counts.entry(folder).or_default() += 1;
+        }
+        counts.retain(|_, count| *count >= FOLDER_FILES_MAX);
+        counts.into_keys().collect()
+    }
+
     /// Returns whether the worker in `dir` is known to have opened nothing.
     pub fn is_empty(dir: &Path, status: &ExitStatus) -> bool {
         has_word(status, ALL_SEEN) && !dir.join(FILE).exists()

@@ -34,8 +34,9 @@ pub(crate) async fn supervise(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>)
     }
     job.set_finished();
     device_handover::leave_devices(ctx, job).await;
-    // Without outputs, the result may then be published on the fast path.
-    if job.spec().outputs.is_empty() && job.spec().results.is_empty() {
+    // Without outputs, the result may then be published on the fast path. Devices wait for no scan.
+    let spec = job.spec();
+    if spec.outputs.is_empty() && spec.results.is_empty() && spec.devices.is_empty() {
         reads::after_exit(ctx, job).await;
     }
 

@@ -4,6 +4,7 @@ mod data_rule;
 mod named_paths;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -11,6 +12,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use runyard_runtime::{ExitStatus, HostReads};
 use runyard_transport::task::blocking;
 use runyard_types::{Digest, OpenedFiles, TaskReads};
+use tokio::time::{Instant, timeout_at};
 
 use self::data_rule::{DataRule, is_system, system_folders};
 use crate::mounts::{ScanTarget, scan};
@@ -20,6 +22,9 @@ use crate::worker::{WorkerContext, WorkerHandle};
 const PATHS_MAX: usize = 64;
 /// A named path may be on a dead file server.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(60);
+/// All scans of a worker together may take as long as it ran, within these bounds.
+const SCANS_MS_MIN: u64 = 10_000;
+const SCANS_MS_MAX: u64 = 120_000;
 
 /// Returns whether `part` can read undeclared data that matters. A container sees only its mounts.
 fn is_watched(part: &WorkerHandle) -> bool {
@@ -58,17 +63,22 @@ pub(super) async fn fingerprints(
         return BTreeMap::from([("/".to_owned(), None)]);
     };
 
-    let is_complete = paths.len() <= PATHS_MAX;
-    for path in paths.into_iter().take(PATHS_MAX) {
+    if paths.len() > PATHS_MAX {
+        return BTreeMap::from([("/".to_owned(), None)]);
+    }
+
+    let ran_ms = status.ended_ms.saturating_sub(status.started_ms);
+    let deadline = Instant::now() + Duration::from_millis(ran_ms.clamp(SCANS_MS_MIN, SCANS_MS_MAX));
+    for path in paths {
         let name = path.to_string_lossy().into_owned();
         let user = ctx.stage_user(worker).cloned();
         let target =
             ScanTarget { path, hashes_content: false, user, listed: None, is_host_data: true };
-        let scanning = Box::pin(scan(&ctx.mount_scanner, &target));
+        let scanning = Box::pin(timeout_at(deadline, scan(&ctx.mount_scanner, &target)));
         let found = worker.skip_optional_steps.run_until_cancelled(scanning).await;
-        let found = found.and_then(Result::ok).filter(|found| {
-            is_complete && found.changed_ms.is_some_and(|changed| changed <= status.started_ms)
-        });
+        let found = found
+            .and_then(|found| found.ok()?.ok())
+            .filter(|found| found.changed_ms.is_some_and(|changed| changed <= status.started_ms));
         host.insert(name, found.map(|found| found.digest));
     }
     host
@@ -117,22 +127,48 @@ fn select(
     names: &[PathBuf],
     status: &ExitStatus,
 ) -> BTreeSet<PathBuf> {
-    let mut data = &seen.files - &seen.written;
-    data.retain(|file| rule.is_data(file));
+    let started = UNIX_EPOCH + Duration::from_millis(status.started_ms + 1);
+    let mut data = seen.files.clone();
+    // A home is no data as a whole, so each of its files stands for those that were not reported.
+    for folder in HostReads::full_folders(&seen.files) {
+        if !rule.is_data(folder) {
+            let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
+            data.extend(entries.map(|entry| entry.path()).filter(|path| path.is_file()));
+        }
+    }
+
+    // Where writes went unreported, the stage's own files are those that it changed or removed.
+    let filled = HostReads::full_folders(&seen.written);
+    let is_old = |entry: std::fs::Metadata| {
+        let changed = Duration::from_secs(entry.ctime().unsigned_abs())
+            + Duration::from_nanos(entry.ctime_nsec().unsigned_abs());
+        UNIX_EPOCH.checked_add(changed).is_some_and(|changed| changed < started)
+    };
+    let is_written = |file: &PathBuf| {
+        let is_in_filled = file.parent().is_some_and(|folder| filled.contains(folder));
+        seen.written.contains(file) || (is_in_filled && !file.metadata().is_ok_and(is_old))
+    };
+    data.retain(|file| rule.is_data(file) && !is_written(file));
+
     let is_input = |folder: &&PathBuf| {
         let is_output =
             below(&seen.written, folder).next().is_some() && below(&data, folder).next().is_none();
-        !is_output && rule.is_data(folder) && folder.is_dir()
+        // Python lists the root of an editable install in each search for a module. If it loads a
+        // compiled one from there, the source is never opened.
+        let is_only_searched =
+            ["pyproject.toml", "setup.py"].iter().any(|name| folder.join(name).exists())
+                && below(&data, &folder.join("__pycache__")).next().is_none();
+        !is_output && !is_only_searched && rule.is_data(folder) && folder.is_dir()
     };
     let folders: Vec<PathBuf> = seen.folders.iter().filter(is_input).cloned().collect();
     data.extend(folders);
 
-    let started = UNIX_EPOCH + Duration::from_millis(status.started_ms + 1);
     for name in names {
         let (Ok(real), Ok(entry)) = (name.canonicalize(), name.metadata()) else { continue };
         if seen.unwatched.iter().any(|folder| real.starts_with(folder)) {
-            let is_own = entry.created().is_ok_and(|created| created >= started);
-            if (entry.is_file() || entry.is_dir()) && !is_own && rule.is_data(&real) {
+            // A new folder is the stage's own. A new file may have replaced the one that it read.
+            let is_new = entry.created().is_ok_and(|created| created >= started);
+            if (entry.is_file() || (entry.is_dir() && !is_new)) && rule.is_data(&real) {
                 data.insert(name.clone());
             }
         } else if real != *name {
@@ -203,5 +239,31 @@ mod tests {
         let classes = (0..100).map(|class| home.join(format!("set/train/{class}/a.jpg")));
         let many = classes.chain(paths("other/deep/er/x.csv")).collect();
         assert_eq!(fold(&mut rule, many), paths("set/train other/deep/er/x.csv"));
+    }
+
+    #[test]
+    fn unreported_files_count_in_a_home_but_not_where_the_stage_wrote_or_python_searched() {
+        let home = tempfile::tempdir().expect("a folder");
+        let home = home.path().canonicalize().expect("it is there");
+        let numbered = |folder: &Path, count: usize| -> BTreeSet<PathBuf> {
+            (0..count).map(|number| folder.join(number.to_string())).collect()
+        };
+        let (unpacked, project) = (home.join("unpacked"), home.join("project"));
+        for folder in [&unpacked, &project] {
+            fs_err::create_dir(folder).expect("made");
+        }
+        fs_err::write(project.join("pyproject.toml"), "").expect("written");
+        for file in numbered(&home, 40).union(&numbered(&unpacked, 40)) {
+            fs_err::write(file, "1").expect("written");
+        }
+
+        let seen = HostReads {
+            files: &numbered(&home, 32) | &numbered(&unpacked, 50),
+            folders: [home.clone(), unpacked.clone(), project].into(),
+            written: numbered(&unpacked, 32),
+            unwatched: Vec::new(),
+        };
+        let data = select(&mut DataRule::for_home(&home), &seen, &[], &ExitStatus::default());
+        assert_eq!(data, numbered(&home, 40));
     }
 }

@@ -64,9 +64,12 @@ fn read_text(path: &Path) -> Option<String> {
     (!bytes.contains(&0)).then(|| String::from_utf8_lossy(&bytes).into_owned())
 }
 
-/// Returns the paths in `text`. Of a pattern or a template, that is the folder before its first variable part.
+/// Returns the paths in `text`, outside comments. Of a pattern or a template, that is the folder before
+/// its first variable part.
 fn paths_in(text: &str) -> BTreeSet<PathBuf> {
-    let text = text.replace("${HOME}/", "~/").replace("$HOME/", "~/");
+    let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
+    let code = Vec::from_iter(lines.filter_map(|line| line.split(" # ").next())).join("\n");
+    let text = code.replace("${HOME}/", "~/").replace("$HOME/", "~/").replace("$HOME\"/", "~/");
     let quoted = text.split(['"', '\'', '\n']);
     let words = text.split(|it: char| it.is_whitespace() || "\"'`=,:;()[]<>|&".contains(it));
 
@@ -83,12 +86,30 @@ fn paths_in(text: &str) -> BTreeSet<PathBuf> {
         };
         (end > 1).then(|| Path::new(&word[..end]).components().collect::<PathBuf>())
     };
-    quoted.chain(words).filter(is_path).filter_map(fixed_part).collect()
+    let is_whole =
+        |word: &&str| !is_continued(&text[..word.as_ptr().addr() - text.as_ptr().addr()]);
+    quoted.chain(words).filter(is_path).filter(is_whole).filter_map(fixed_part).collect()
+}
+
+/// Returns whether what follows `text` is the end of a longer path, as in `root + "/data"`,
+/// `"$ROOT"/data` or `$(pwd)/data`.
+fn is_continued(text: &str) -> bool {
+    let Some(unquoted) = text.strip_suffix(['"', '\'']) else { return text.ends_with(')') };
+    let is_in_name = |it: char| it.is_alphanumeric() || "_{}".contains(it);
+    unquoted.trim_end_matches(' ').ends_with('+')
+        || unquoted.trim_end_matches(is_in_name).ends_with('$')
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn comments_and_ends_of_longer_paths_name_nothing() {
+        let text = "# see /scratch\nx = f'/nas/a' # or /mnt\nroot + '/data'\n\
+            ls \"$PWD\"/src $(pwd)/opt \"$HOME\"/b";
+        assert_eq!(paths_in(text), BTreeSet::from(["/nas/a", "~/b"].map(PathBuf::from)));
+    }
 
     #[test]
     fn paths_come_from_command_variables_opened_files_and_named_links() {
