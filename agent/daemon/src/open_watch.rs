@@ -8,7 +8,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock, OnceLock};
 
@@ -55,18 +55,23 @@ impl OpenWatch {
         inotify: Arc<Inotify>,
         files: impl IntoIterator<Item = PathBuf>,
     ) -> io::Result<Self> {
-        // For a file that was opened through an overlay, some kernels report only the close.
-        let events = AddWatchFlags::IN_OPEN | AddWatchFlags::IN_CLOSE | AddWatchFlags::IN_MOVE_SELF;
         let mut watch = Self { inotify, watches: Vec::new() };
         for file in files {
             if Self::spare_files() == 0 {
                 return Err(io::Error::other("the agent uses half of the user's inotify watches"));
             }
-            let added = watch.inotify.add_watch(&file, events | AddWatchFlags::IN_ONESHOT)?;
+            let added = add_watch(&watch.inotify, &file)?;
             watch.watches.push(added);
             WATCHES_USED.fetch_add(1, Ordering::Relaxed);
         }
         Ok(watch)
+    }
+
+    /// Forgets the opens so far of `file`, which has this `index`. If that fails, they still count.
+    pub(crate) fn restart(&mut self, index: usize, file: &Path) {
+        if let Some(watch) = self.watches.get_mut(index) {
+            *watch = add_watch(&self.inotify, file).unwrap_or(*watch);
+        }
     }
 
     /// Returns for each file whether it was opened or moved. The processes in question must have ended.
@@ -90,6 +95,12 @@ impl Drop for OpenWatch {
     }
 }
 
+fn add_watch(inotify: &Inotify, file: &Path) -> io::Result<WatchDescriptor> {
+    // For a file that was opened through an overlay, some kernels report only the close.
+    let events = AddWatchFlags::IN_OPEN | AddWatchFlags::IN_CLOSE | AddWatchFlags::IN_MOVE_SELF;
+    Ok(inotify.add_watch(file, events | AddWatchFlags::IN_ONESHOT)?)
+}
+
 fn new_instance() -> io::Result<Arc<Inotify>> {
     Ok(Arc::new(Inotify::init(InitFlags::IN_CLOEXEC)?))
 }
@@ -97,7 +108,6 @@ fn new_instance() -> io::Result<Arc<Inotify>> {
 #[cfg(test)]
 mod tests {
     use std::fs::File;
-    use std::path::Path;
 
     use super::*;
 

@@ -78,7 +78,8 @@ impl TaskCode<'_> {
         let Self { store, run, planned, .. } = *self;
         // None of these writes to the cache.
         if planned.is_none() && !run.policy.is_fork() && run.policy.reproduces.is_none() {
-            record_snapshot(store, &run.project, settings, roots);
+            let is_release = run.policy.release_trigger().is_some();
+            record_snapshot(store, &run.project, settings, roots, is_release);
         }
     }
 

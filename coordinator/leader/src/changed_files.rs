@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use runyard_pipeline::named_files::is_script;
+use runyard_pipeline::named_files::{is_readme, is_script};
 use runyard_pipeline::output_path::{OutputMatcher, clears_matches};
 use runyard_pipeline::{PathPatterns, PatternDialect, Pipeline, Stage};
 use runyard_proto::v1::CodeFile;
@@ -29,6 +29,8 @@ const EVALUATION_SCRIPT: &str = "runyard_eval.py";
 pub struct ChangedFiles {
     /// Lacks the files under `code-exclude:`.
     files: Vec<ChangedFile>,
+    /// The test data of the first snapshot, if the second has more.
+    earlier_test_data: Vec<String>,
     has_code_list: bool,
     is_server: bool,
     /// Whether any file differs, even one that never counts.
@@ -43,6 +45,8 @@ struct ChangedFile {
     is_listed: bool,
     /// It counts only if it was opened, even if it is new or deleted.
     is_incidental: bool,
+    /// It counts if other test data was opened, because the stage may list the test's folders.
+    is_new_test_data: bool,
     /// It is meant for Runyard, so it counts as unopened if the reads are unknown.
     is_setting: bool,
 }
@@ -69,7 +73,8 @@ impl ChangedFiles {
 
         let [code, excluded] = [&stage.code, &stage.code_exclude]
             .map(|it| PathPatterns::lenient(PatternDialect::Code, it));
-        let is_incidental = incidental_files(pipeline, stage);
+        let (is_incidental, is_test) = (incidental_files(stage), test_files(pipeline));
+        let is_test_data = |path: &str| is_test(path) && !is_script(path);
         let mut files = Vec::new();
         for (&path, pair) in &pairs {
             let is_example = is_example(stage, path);
@@ -83,13 +88,17 @@ impl ChangedFiles {
                         _ => Change::Edited,
                     },
                     is_listed: is_example || code.matches(path),
-                    is_incidental: is_incidental(path),
+                    is_incidental: is_incidental(path) || is_test(path),
+                    is_new_test_data: pair[0].is_none() && is_test_data(path),
                     is_setting: is_setting(stage, path),
                 });
             }
         }
+        let has_more = files.iter().any(|file| file.is_new_test_data);
+        let earlier = before.iter().filter(|file| has_more && is_test_data(&file.path));
+        let earlier_test_data = earlier.map(|file| file.path.clone()).collect();
         let (has_code_list, has_differences) = (!stage.code.is_empty(), !pairs.is_empty());
-        Self { files, has_code_list, is_server: false, has_differences }
+        Self { files, earlier_test_data, has_code_list, is_server: false, has_differences }
     }
 
     /// Compares two snapshots for the `server` of an evaluation.
@@ -102,6 +111,8 @@ impl ChangedFiles {
         let opened: Option<&OpenedFiles> = reads.and_then(|it| {
             if self.is_server { it.server_files.as_ref() } else { it.files.as_ref() }
         });
+        let may_read_test = reads.is_some()
+            && self.earlier_test_data.iter().any(|path| opened.is_none_or(|it| it.contains(path)));
 
         self.files.iter().filter_map(move |file| {
             // `stat` and a failed look-up are invisible, so a name or a mode counts without an open.
@@ -110,7 +121,7 @@ impl ChangedFiles {
                 _ if file.is_listed => "",
                 // Before 0.7.0, `code:` listed all that counted.
                 _ if reads.is_none() && self.has_code_list => return None,
-                _ if is_name => "",
+                _ if is_name || file.is_new_test_data && may_read_test => "",
                 Some(opened) if opened.contains(&file.path) => "",
                 Some(_) => return None,
                 None if file.change == Change::Added || file.is_setting => return None,
@@ -128,24 +139,28 @@ impl ChangedFiles {
 }
 
 /// Returns a test for the files that count only if `stage` opened them: READMEs, pipeline files, what
-/// `init` writes, the pipeline's tests, the stage's `file:` inputs, and the files at its outputs, which it
-/// starts without.
-fn incidental_files<'a>(pipeline: &'a Pipeline, stage: &'a Stage) -> impl Fn(&str) -> bool {
-    let tests = pipeline.stages.iter().filter_map(|it| it.test.as_ref());
-    let tests: Vec<PathPatterns> = tests.map(test_file_patterns).collect();
+/// `init` writes, the stage's `file:` inputs, and the files at its outputs, which it starts without.
+fn incidental_files(stage: &Stage) -> impl Fn(&str) -> bool {
     let patterns = stage.outputs.values().filter(|output| clears_matches(&output.path));
     let patterns: Vec<_> = patterns.map(|output| OutputMatcher::new(&output.path)).collect();
 
     move |path: &str| {
-        let name = path.rsplit('/').next().unwrap_or_default().to_ascii_lowercase();
-        name.starts_with("readme") && !is_script(path)
+        is_readme(path)
             || is_setting(stage, path)
             || path == EVALUATION_SCRIPT
-            || tests.iter().any(|files| files.matches(path))
-            || pipeline.stages.iter().any(|it| is_example(it, path))
             || stage.inputs.values().any(|input| input.source.holds_file(path))
             || stage.outputs.values().any(|output| Path::new(path).starts_with(&output.path))
             || patterns.iter().any(|pattern| pattern.covers(path))
+    }
+}
+
+/// Returns a test for the files under any `test:` or `examples:`.
+fn test_files(pipeline: &Pipeline) -> impl Fn(&str) -> bool {
+    let tests = pipeline.stages.iter().filter_map(|it| it.test.as_ref());
+    let tests: Vec<PathPatterns> = tests.map(test_file_patterns).collect();
+    move |path: &str| {
+        tests.iter().any(|files| files.matches(path))
+            || pipeline.stages.iter().any(|it| is_example(it, path))
     }
 }
 
@@ -167,7 +182,7 @@ stages:
   train: { run: x, outputs: { model: out }, KEYS }
   eval: { run: y, evaluates: { model: train.model }, test: { files: [test] }, results: rows.csv }
 ";
-    const BEFORE: &str = "train.py=1 lib.py=1 serve.py=1 README.md=1 runyard.yaml=1";
+    const BEFORE: &str = "train.py=1 lib.py=1 serve.py=1 README.md=1 runyard.yaml=1 test/old.csv=0";
 
     /// Lists files that are written as `PATH=CONTENT`.
     fn snapshot(files: &str) -> Vec<CodeFile> {
@@ -202,6 +217,18 @@ stages:
             ("code-exclude: [lib.py, '*.txt']", "lib.py=1", "lib.py=2 a.txt=1", ""),
         ] {
             assert_eq!(counting(keys, Some(&reads), old, new), expected, "{keys} {new}");
+        }
+    }
+
+    #[test]
+    fn new_test_data_counts_for_a_stage_that_may_have_opened_the_old() {
+        for files in [Some(OpenedFiles(["test/old.csv".to_owned()].into())), None] {
+            let reads = TaskReads { files, ..TaskReads::default() };
+            let more = "test/old.csv=0 test/cats/1.png=1 test/score.py=1";
+            assert_eq!(
+                counting("", Some(&reads), "test/old.csv=0", more),
+                "file test/cats/1.png (new)"
+            );
         }
     }
 

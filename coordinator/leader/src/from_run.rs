@@ -145,6 +145,16 @@ impl<'a> AdhocTask<'a> {
         differences
     }
 
+    /// Returns the fingerprint that the mount `input` had for this task, whether or not it declared it.
+    pub fn mount_fingerprint(&self, input: &ResolvedInput) -> Option<Digest> {
+        let ResolvedSource::Mount { path, digest, .. } = &input.source else { return None };
+        let declared = self.task.inputs.iter().find_map(|own| match &own.source {
+            ResolvedSource::Mount { path: own, fingerprint, .. } if own == path => *fingerprint,
+            _ => None,
+        });
+        declared.or_else(|| *self.task.result.reads.as_ref().filter(|_| !digest)?.host.get(path)?)
+    }
+
     /// Returns whether this task read exactly what `input` of `stage` holds, without declaring it.
     fn has_read(&self, stage: &Stage, input: &ResolvedInput) -> bool {
         let Some(reads) = &self.task.result.reads else { return false };

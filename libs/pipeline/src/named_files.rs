@@ -54,6 +54,12 @@ pub fn is_script(path: &str) -> bool {
     matches!(path.rsplit_once('.'), Some((_, "py" | "sh" | "bash")))
 }
 
+/// Returns whether `path` is a README, in any letter case.
+pub fn is_readme(path: &str) -> bool {
+    let name = path.rsplit('/').next().unwrap_or_default();
+    name.to_ascii_lowercase().starts_with("readme") && !is_script(path)
+}
+
 /// Returns whether `path` is a README, a changelog or a pipeline file.
 pub fn is_never_code(path: &str) -> bool {
     let name = path.rsplit('/').next().unwrap_or_default();

@@ -12,7 +12,7 @@ use runyard_runtime::environment::{
 use runyard_runtime::workspace::Workspace;
 use runyard_transport::task::blocking;
 
-use super::{WorkerContext, WorkerHandle, cache_scope, secrets};
+use super::{WorkerContext, WorkerHandle, cache_scope, reads, secrets};
 use crate::fault::WorkerFailure;
 use crate::python::{
     BACKEND_SCRIPT, ResolvedPythonEnv, add_setup_projects, apply_stage_settings, build_failure,
@@ -102,6 +102,7 @@ async fn from_cache(
             };
             let add = || add_setup_projects(&mut requirements, &python, &root, &mut run);
             notices.extend(cache_scope::confine_build(&ctx, &job, add)??);
+            reads::forget_readmes(&job, &job.workspace(&ctx.paths).work_dir());
             apply_stage_settings(&mut requirements.spec, &python, &job.spec());
             Ok((requirements, notices))
         })

@@ -48,6 +48,13 @@ pub(super) fn watch_snapshot(part: &WorkerHandle, code: &TreeListing, work: &Pat
     }
 }
 
+/// Keeps a README from counting because a `setup.py` has read it for its description. Blocks.
+pub(super) fn forget_readmes(part: &WorkerHandle, work: &Path) {
+    if let Some(watch) = &mut *part.reads.snapshot.lock().unwrap_or_else(PoisonError::into_inner) {
+        watch.forget_readmes(work);
+    }
+}
+
 /// Starts to watch the Hugging Face cache of an ad hoc run, whose stage is `main`. `variable` looks into
 /// the command's environment. Blocks.
 pub(super) fn watch_hub_cache(worker: &WorkerHandle, variable: impl Fn(&str) -> Option<PathBuf>) {

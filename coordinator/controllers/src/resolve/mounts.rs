@@ -1,6 +1,7 @@
 //! Determines the fingerprints of a task's mounts for the cache lookup.
 
 use runyard_agents::input_lookup::{FingerprintSubject, LookupStatus};
+use runyard_leader::from_run::AdhocTask;
 use runyard_leader::resolve::ResolveFailure;
 use runyard_leader::scheduling::demands::demand;
 use runyard_scheduler::Demand;
@@ -82,7 +83,7 @@ impl MountPolicy {
             };
             let lookup = match self {
                 Self::AskAgent => current_fingerprint(ctx, state, task, &mount, &paths),
-                Self::AssumeUnchanged => previous_fingerprint(ctx, history, task, input),
+                Self::AssumeUnchanged => previous_fingerprint(ctx, history, state, task, input),
             };
             let fingerprint = match lookup {
                 Ok(fingerprint) => fingerprint,
@@ -167,16 +168,23 @@ fn current_fingerprint(
     }
 }
 
+/// Returns the fingerprint of the task's last run, or else of the run under its `from-run:`.
 fn previous_fingerprint(
     ctx: &ControllerContext,
     history: &mut CacheKeyHistory,
+    state: &State,
     task: &Task,
     input: &ResolvedInput,
 ) -> Result<Digest, FingerprintStatus> {
+    let of_adhoc_run = || {
+        let run = state.run(&task.key.project, task.key.run()?)?;
+        let name = &run.definition_of(task)?.from_run.as_ref()?.run;
+        AdhocTask::find(state, run, name).ok()?.mount_fingerprint(input)
+    };
     let unknown = |reason: String| FingerprintStatus::Unknown(reason);
-    let previous_inputs = history.get(ctx, &task.key);
-    let previous_inputs =
-        previous_inputs.ok_or_else(|| unknown("it has not run before".to_owned()))?;
+    let Some(previous_inputs) = history.get(ctx, &task.key) else {
+        return of_adhoc_run().ok_or_else(|| unknown("it has not run before".to_owned()));
+    };
     previous_inputs.mount_fingerprint(input).ok_or_else(|| {
         unknown(format!("`{}` is checked for changes at run time", input.declared_source))
     })

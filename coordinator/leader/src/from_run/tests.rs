@@ -86,6 +86,9 @@ fn differences_with(adhoc: &str, pipeline: &str, files: &str, inputs: &[Resolved
     let mut own = adhoc.task.clone();
     own.result = TaskResult { reads: Some(Box::new(reads)), ..TaskResult::default() }.into();
     let adhoc = AdhocTask { task: &own, ..adhoc };
+    for input in inputs {
+        assert_eq!(adhoc.mount_fingerprint(input), Some(Digest::of(b"january")), "for a plan");
+    }
     adhoc.differences(wanted, &files, &snapshot("train.py=1 README.md=1"), &|_| None).join(", ")
 }
 

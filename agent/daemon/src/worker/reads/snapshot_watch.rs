@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use runyard_pipeline::named_files::is_readme;
 use runyard_types::OpenedFiles;
 
 use crate::open_watch::OpenWatch;
@@ -35,6 +36,13 @@ impl SnapshotWatch {
                 tracing::warn!(%error, "failed to watch a snapshot, so all of its files count as read; check the sysctls `fs.inotify.*`");
                 None
             }
+        }
+    }
+
+    /// Forgets that the READMEs in `work` were opened so far. Blocks.
+    pub(super) fn forget_readmes(&mut self, work: &Path) {
+        for (index, path) in self.watched.iter().enumerate().filter(|(_, it)| is_readme(it)) {
+            self.watch.restart(index, &work.join(path));
         }
     }
 
@@ -81,7 +89,9 @@ mod tests {
         std::os::unix::fs::symlink("linked", at("link")).expect("linked");
 
         assert!(SnapshotWatch::start(dir.path(), files.clone(), 2).is_none());
-        let watch = SnapshotWatch::start(dir.path(), files, 10).expect("a watch");
+        let mut watch = SnapshotWatch::start(dir.path(), files, 10).expect("a watch");
+        fs_err::read(at("README.md")).expect("read");
+        watch.forget_readmes(dir.path());
         fs_err::metadata(at("README.md")).expect("found");
         fs_err::read(at("link")).expect("read");
         fs_err::read(at(bytecode)).expect("read");
