@@ -83,6 +83,54 @@ fn three_commands_give_a_judged_deployment() {
 }
 
 #[test]
+fn host_data_becomes_a_mount_and_ignored_data_a_dataset() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (home, code) = (dir.path(), dir.path().join("toy"));
+    let _sweeper = ProcessSweeper::of(home);
+    // Nothing in `/tmp` is host data.
+    let share = tempfile::tempdir_in(crate::target_tmpdir()).expect("a directory");
+    let limit = share.path().join("limit");
+    write_files(share.path(), &[("limit", "25")]);
+    let rows = String::from_iter((0..50).map(|x| format!("{x},{}\n", u8::from(x >= 25))));
+    write_files(&code, &[("serve.py", SERVE), ("test.csv", &format!("x,large\n{rows}"))]);
+    write_files(&code, &[("data/scale", "1"), (".gitignore", "/.config/\n/data/\n")]);
+    crate::onboarding::git(&code, &["init", "-q"]);
+    let user = UserHome::new(BINARY, &code, home.join("cache"));
+    let _dev = user.dev(&["--agents", "1"]);
+
+    let train = format!("cat {} > limit.pkl; cat data/scale > scale.txt", limit.display());
+    user.cli(&["run", "--include", "data", "--", &train]).exits(0);
+    let init = ["init", "--from-run=toy-1", "--serve=python3 serve.py", "--test-data=test.csv"];
+    let scoring = ["--label=large", "--metric=accuracy", "--bound=0.8", "--margin=2pt", "--yes"];
+    user.cli(&[&init[..], &scoring].concat()).exits(0);
+    let text = fs_err::read_to_string(code.join("runyard.yaml")).expect("is written");
+    for part in [format!("mount:{}", limit.display()).as_str(), "dataset://toy-data", "\ntriggers:"]
+    {
+        assert!(text.contains(part), "{part}: {text}");
+    }
+    let script = fs_err::read_to_string(code.join("runyard_eval.py")).expect("is written");
+    let answer = "return post_json('/predict', example)['large']  #";
+    write_files(&code, &[("runyard_eval.py", &script.replace("raise SystemExit", answer))]);
+
+    // Returns whether it trains, and whether it warns of the dataset.
+    let train = || {
+        let run = user.cli(&["run", "--stage", "train", "-o", "json"]).exits(0);
+        let trains = run.json()["stages"][0]["tasks"][0]["cached"] != true;
+        (trains, run.stderr.contains("runyard datasets add toy-data data"))
+    };
+    assert_eq!(train(), (false, false), "the first run's result is reused");
+    user.cli(&["run", "--from", "eval", "--no-promote"]).exits(0);
+
+    write_files(&code, &[("data/scale", "1\n"), ("data/more", "2")]);
+    assert_eq!(train(), (false, true), "the dataset replaces those files");
+    user.cli(&["datasets", "add", "toy-data", "data"]).exits(0);
+    assert_eq!(train(), (true, false));
+    write_files(share.path(), &[("limit", "25\n")]);
+    assert_eq!(train(), (true, false));
+    user.cli(&["run", "--from", "eval"]).exits(0);
+}
+
+#[test]
 fn other_cluster_warns_of_the_active_environment_and_refuses_a_named_one() {
     let (cluster, dir) = (Cluster::shared(BINARY), tempfile::tempdir().expect("a directory"));
     for (line, code) in [("plan -- true", 0), ("plan --python . -- true", 3)] {

@@ -27,7 +27,7 @@ const EVALUATION_SCRIPT: &str = "runyard_eval.py";
 /// The differences between two code snapshots, as they concern a stage's command or its server.
 #[derive(Debug, Default)]
 pub struct ChangedFiles {
-    /// Lacks the files under `code-exclude:`.
+    /// Lacks the files under `code-exclude:`, and those that an input replaces.
     files: Vec<ChangedFile>,
     /// The test data of the first snapshot, if the second has more.
     earlier_test_data: Vec<String>,
@@ -75,10 +75,13 @@ impl ChangedFiles {
             .map(|it| PathPatterns::lenient(PatternDialect::Code, it));
         let (is_incidental, is_test) = (incidental_files(stage), test_files(pipeline));
         let is_test_data = |path: &str| is_test(path) && !is_script(path);
+        let places = Vec::from_iter(stage.inputs.values().filter_map(|it| it.at.as_deref()));
+        let is_replaced =
+            |path: &str| places.iter().any(|at| !at.is_empty() && Path::new(path).starts_with(at));
         let mut files = Vec::new();
         for (&path, pair) in &pairs {
             let is_example = is_example(stage, path);
-            if is_example || !excluded.matches(path) {
+            if is_example || !(excluded.matches(path) || is_replaced(path)) {
                 files.push(ChangedFile {
                     path: path.to_owned(),
                     change: match pair {
@@ -211,6 +214,13 @@ stages:
             ("", "=1", "=2", "file lib.py, file train.py"),
             ("", "serve.py=1", "serve.py=1x", "file serve.py"),
             ("inputs: { days: file:days }", "README.md=1", "days/2/a.csv=1", ""),
+            ("inputs: { d: { from: 'dataset://d', at: lib.py } }", "lib.py=1", "", ""),
+            (
+                "inputs: { d: { from: 'dataset://d', at: . } }",
+                "lib.py=1",
+                "lib.py=2",
+                "file lib.py",
+            ),
             ("", "serve.py", "app.py", "file app.py (new), file serve.py (deleted)"),
             ("", "README.md=1", "test/a.csv=1 out/m=1 runyard_eval.py=1 .runyardignore=1", ""),
             ("code: [serve.py]", "=1", "=2", "file lib.py, file serve.py, file train.py"),

@@ -16,6 +16,7 @@ impl From<&TaskReads> for v1::Reads {
             server_files: reads.server_files.as_ref().map(message),
             host: host.collect(),
             hub_models: reads.hub_models.clone().into_iter().collect(),
+            hub_extensions: reads.hub_extensions.iter().cloned().collect(),
         }
     }
 }
@@ -30,6 +31,7 @@ impl From<&v1::Reads> for TaskReads {
             server_files: reads.server_files.as_ref().map(files),
             host: host.collect(),
             hub_models: reads.hub_models.clone().into_iter().collect(),
+            hub_extensions: reads.hub_extensions.iter().cloned().collect(),
         }
     }
 }

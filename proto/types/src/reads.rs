@@ -28,6 +28,9 @@ pub struct TaskReads {
     /// The commit of each Hugging Face model that an ad hoc run loaded, by repository.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub hub_models: BTreeMap<String, String>,
+    /// The extensions of the files that it loaded from them.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub hub_extensions: BTreeSet<String>,
 }
 
 impl TaskReads {
@@ -44,6 +47,7 @@ impl TaskReads {
             *known = fingerprint.filter(|_| *known == fingerprint);
         }
         self.hub_models.extend(other.hub_models);
+        self.hub_extensions.extend(other.hub_extensions);
         self
     }
 

@@ -86,8 +86,8 @@ fn collect(worker: &WorkerHandle) -> TaskReads {
     let files = opened_files(worker);
     let server_files = worker.server.as_deref().and_then(opened_files);
     let hub_watch = worker.reads.hub.lock().unwrap_or_else(PoisonError::into_inner).take();
-    let hub_models = hub_watch.map(HubWatch::finish).unwrap_or_default();
-    TaskReads { files, server_files, hub_models, ..TaskReads::default() }.bounded()
+    let hub_reads = hub_watch.map(HubWatch::finish).unwrap_or_default();
+    TaskReads { files, server_files, ..hub_reads }.bounded()
 }
 
 /// Ends the watch on the snapshot of `part`. Returns `None` if it had none. Blocks.

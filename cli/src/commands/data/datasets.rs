@@ -148,7 +148,7 @@ fn parse(text: &str) -> Result<DatasetRef> {
 
 /// Fetches a dataset with the version that `selector` names or, if it is empty, with a page of the
 /// versions below `before_version`. A `before_version` of 0 starts at the newest.
-async fn fetch_page(
+pub(crate) async fn fetch_page(
     client: &Client,
     name: &str,
     selector: &str,

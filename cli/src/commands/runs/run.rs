@@ -5,6 +5,7 @@ mod access_log;
 mod adhoc;
 pub(crate) mod adhoc_history;
 mod attach;
+mod changed_datasets;
 mod days;
 pub(crate) mod failure_logs;
 mod file_warnings;

@@ -7,12 +7,14 @@ use std::path::{Path, PathBuf};
 
 use runyard_blobs::RelPath;
 use runyard_blobs::files::RootDir;
+use runyard_types::TaskReads;
 
 use crate::open_watch::OpenWatch;
 use crate::worker::file_walk::walk;
 
 const ENTRIES_MAX: usize = 10_000;
 const MODELS_MAX: usize = 16;
+const EXTENSIONS_MAX: usize = 64;
 const MODEL_PREFIX: &str = "models--";
 /// The variables that locate the cache, by precedence, each with the cache's path below its value.
 /// With its final `/`, that path may be a symlink.
@@ -45,15 +47,18 @@ impl HubWatch {
 
     /// Returns the commit of each model with a new or opened file. Commits share their unchanged
     /// files, so the one with the most counts, and of equals the one that `main` leads to.
-    pub(super) fn finish(self) -> BTreeMap<String, String> {
+    pub(super) fn finish(self) -> TaskReads {
         let Self { cache, files, watch } = self;
         let mut opened = watch.map(OpenWatch::finish).unwrap_or_default().into_iter();
         let unused = BTreeSet::from_iter(files.into_iter().filter(|_| opened.next() != Some(true)));
 
         let mut counts = BTreeMap::<(String, String), usize>::new();
+        let mut extensions = BTreeSet::new();
         for file in model_files(&cache).iter().filter(|file| !unused.contains(*file)) {
             if let [folder, _, commit, _, ..] = Vec::from_iter(file.as_str().split('/'))[..] {
                 *counts.entry((folder.to_owned(), commit.to_owned())).or_default() += 1;
+                let extension = Path::new(file.as_str()).extension();
+                extensions.extend(extension.map(|it| it.to_string_lossy().into_owned()));
             }
         }
         let mut snapshots = Vec::from_iter(counts);
@@ -66,7 +71,11 @@ impl HubWatch {
         for ((folder, commit), _) in snapshots {
             models.insert(folder.trim_start_matches(MODEL_PREFIX).replace("--", "/"), commit);
         }
-        models.into_iter().take(MODELS_MAX).collect()
+        TaskReads {
+            hub_models: models.into_iter().take(MODELS_MAX).collect(),
+            hub_extensions: extensions.into_iter().take(EXTENSIONS_MAX).collect(),
+            ..TaskReads::default()
+        }
     }
 }
 
@@ -101,7 +110,8 @@ mod tests {
 
         let home = tempfile::tempdir().expect("a folder");
         let file = |model: &str, commit: &str| {
-            home.path().join(format!("hub/models--org--{model}/snapshots/{}/w", commit.repeat(40)))
+            home.path()
+                .join(format!("hub/models--org--{model}/snapshots/{}/w.{model}", commit.repeat(40)))
         };
         let download = |model: &str, commit: &str| {
             fs_err::create_dir_all(file(model, commit).parent().expect("a parent")).expect("made");
@@ -116,6 +126,8 @@ mod tests {
         download("cold", "d");
         let expected = [("org/cold", "d"), ("org/warm", "a")];
         let expected = expected.map(|(model, commit)| (model.to_owned(), commit.repeat(40)));
-        assert_eq!(watch.expect("has a cache").finish(), BTreeMap::from(expected));
+        let reads = watch.expect("has a cache").finish();
+        assert_eq!(reads.hub_models, BTreeMap::from(expected));
+        assert_eq!(Vec::from_iter(reads.hub_extensions), ["cold", "warm"]);
     }
 }

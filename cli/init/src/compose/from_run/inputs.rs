@@ -15,6 +15,9 @@ use crate::repository::Repository;
 
 /// More paths are single files that a pattern ignores, and no datasets.
 const DATASETS_MAX: usize = 8;
+/// A Hub repository often has its weights in several of these formats.
+const WEIGHT_EXTENSIONS: [&str; 10] =
+    ["bin", "ckpt", "gguf", "h5", "msgpack", "onnx", "ot", "pth", "safetensors", "tflite"];
 
 /// Adds the inputs to the training's `stage`. Each is where the run found its data.
 pub(super) fn declare(
@@ -47,7 +50,7 @@ pub(super) fn declare(
     inputs.extend(hub_models(run, &mut taken));
 
     if mounts(run).next().is_some() {
-        job.notes.push("on a cluster, agents must allow the `mount:` inputs with --mount".into());
+        job.notes.push("if your agents do not allow the `mount:` inputs, delete them: the cache watches those paths anyway".into());
     }
     if !run.reads.hub_models.is_empty() {
         job.notes.push(
@@ -68,9 +71,17 @@ pub(super) fn mounts(run: &ObservedRun) -> impl Iterator<Item = &str> {
 
 /// Returns an input for each Hub model that the run loaded, with a name that is not `taken`.
 pub(super) fn hub_models(run: &ObservedRun, taken: &mut BTreeSet<String>) -> Map<String, Value> {
+    let unused = WEIGHT_EXTENSIONS.into_iter().filter(|it| !run.reads.hub_extensions.contains(*it));
+    let unused = Vec::from_iter(unused);
     let inputs = run.reads.hub_models.iter().map(|(repository, commit)| {
-        let name = yaml::unique_name_from_path(repository, taken);
-        (name, json!(format!("hf://{repository}@{commit}")))
+        let mut input = json!(format!("hf://{repository}@{commit}"));
+        if unused.len() < WEIGHT_EXTENSIONS.len() {
+            // Every repository has `.gitattributes`, so no run warns that this matches nothing.
+            let pattern =
+                format!("!*.{{{}}}", [&unused[..], &["gitattributes"]].concat().join(","));
+            input = json!({ "from": input, "include": [pattern] });
+        }
+        (yaml::unique_name_from_path(repository, taken), input)
     });
     inputs.collect()
 }

@@ -10,7 +10,7 @@ use runyard_output::{Progress, bytes, count, escape_controls};
 use runyard_pipeline::{ParamError, Pipeline, Selection, resolve_params, select_with_gates};
 use runyard_proto::{MESSAGE_BYTES_MAX, v1};
 
-use super::{RunSourceArgs, file_warnings, git, quota_check, snapshot_warnings};
+use super::{RunSourceArgs, changed_datasets, file_warnings, git, quota_check, snapshot_warnings};
 use crate::commands::pipelines::pipeline_file::PipelineFile;
 
 /// Uploads the code and inputs that the run needs, and returns the submit request.
@@ -24,6 +24,7 @@ pub(crate) async fn prepare_submission(
     let (mut request, input_paths) = build_request_without_files(client, env, file, source).await?;
     let folder = file.folder();
     quota_check::check(client, env, progress, &folder, &input_paths).await?;
+    Box::pin(changed_datasets::warn(client, env, progress, file)).await;
 
     let snapshot = client.upload_code_snapshot(&folder, &env.paths, progress).await?;
     let mut sent_bytes = snapshot.sent_bytes;

@@ -274,6 +274,7 @@ fn host_data_and_hub_models_become_inputs() {
     let (fingerprint, commit) = (runyard_types::Digest::of(b"x"), "a".repeat(40));
     run.reads.host = [("/data/a.csv".into(), Some(fingerprint)), ("/data/log".into(), None)].into();
     run.reads.hub_models.insert("google/t5".into(), commit.clone());
+    run.reads.hub_extensions = ["json", "safetensors"].map(String::from).into();
 
     let (_, pipeline) = release(&run, &options(Some(SERVER), "test.csv", "")).expect("fits");
     let sources = |stage: &str| {
@@ -283,6 +284,11 @@ fn host_data_and_hub_models_become_inputs() {
     let base = format!("hf://google/t5@{commit}");
     assert_eq!(sources("train"), ["mount:/data/a.csv", base.as_str()]);
     assert_eq!(sources("serve"), [base]);
+
+    let input = pipeline.stage("serve").and_then(|it| it.inputs.values().next()).expect("exists");
+    let mut files = vec!["spiece.model", "1/model.safetensors", "tf_model.h5", "onnx/model.onnx"];
+    files.retain(|file| runyard_pipeline::include_matches(&input.include, file));
+    assert_eq!(files, ["spiece.model", "1/model.safetensors"]);
 }
 
 #[test]
