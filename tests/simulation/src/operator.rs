@@ -120,10 +120,12 @@ impl World {
             self.seats.iter().map(|seat| seat.id).filter(|id| self.laws.has(*id)).collect();
         // Keep at least three voters: two cannot lose one, and any disk may have undetected
         // corruption.
-        let grows = self.laws.voters() <= 3 || self.random.chance(500);
+        let needs_voters = self.laws.voters() <= 3;
+        let grows = needs_voters || self.random.chance(500);
         // Most clusters that start with one coordinator stay that way.
         let is_alone = members.len() <= 1 && self.summary.peers == 1 && !self.random.chance(50);
-        if is_alone {
+        // A full cluster with few voters waits until its learners are promoted.
+        if is_alone || needs_voters && members.len() >= MEMBERS_MAX {
             return Ok(None);
         }
         if !grows || members.len() >= MEMBERS_MAX {

@@ -307,3 +307,12 @@ fn failure_on_staging_does_not_undo_a_rollback_in_production() {
     let options = SimOptions { seed: 1_799_061_283_561, steps: 20_000, ..SimOptions::default() };
     run(options).unwrap_or_else(|broken| panic!("{broken}"));
 }
+
+#[test]
+#[ignore = "long: replays a seed"]
+fn operator_keeps_three_voters_while_learners_catch_up() {
+    let without = "crash,cut-peer,full,outage,recover,restore".parse().expect("known faults");
+    let options =
+        SimOptions { seed: 1_799_499_386_930, steps: 20_000, without, ..SimOptions::default() };
+    run(options).unwrap_or_else(|broken| panic!("{broken}"));
+}
