@@ -668,9 +668,12 @@ pub struct WorkerSpec {
     /// set for a trial
     #[prost(message, optional, tag = "70")]
     pub objective_rule: ::core::option::Option<ObjectiveRule>,
-    /// keep the other files that it wrote, if it has no output or one is missing or empty
+    /// keep the files that it wrote outside its outputs
     #[prost(bool, tag = "320")]
     pub keeps_undeclared_files: bool,
+    /// the names of the outputs that this worker of a gang may lack
+    #[prost(string, repeated, tag = "1050")]
+    pub optional_outputs: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// add TensorBoard and MLflow points, and GPU samples, to the worker's metric series
     #[prost(bool, tag = "38")]
     pub merges_metrics: bool,
@@ -712,6 +715,9 @@ pub struct WorkerSpec {
     /// the user who started the run by hand and answers for its code; empty: a trigger started it, or the code is from another run or a pull request
     #[prost(string, tag = "900")]
     pub started_by: ::prost::alloc::string::String,
+    /// exit status 0 is a success also after the worker was asked to stop for its timeout
+    #[prost(bool, tag = "1040")]
+    pub allows_timeout: bool,
     /// the worker does not fail if it may have read other data than was pinned
     #[prost(bool, tag = "1010")]
     pub allows_misread_inputs: bool,
@@ -998,6 +1004,8 @@ pub struct OutputSpec {
     pub kind: ::prost::alloc::string::String,
     #[prost(string, repeated, tag = "4")]
     pub exclude: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "1020")]
+    pub takes_folder: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Serve {
@@ -1277,6 +1285,9 @@ pub struct WorkerReport {
     /// an evaluation's server opened no file of the model under test; false if unknown
     #[prost(bool, tag = "450")]
     pub has_unopened_model: bool,
+    /// set with the result, whatever that is
+    #[prost(message, optional, tag = "1020")]
+    pub reads: ::core::option::Option<super::super::v1::Reads>,
     /// the device fault that ended the worker or keeps it from continuing; normally empty
     #[prost(string, tag = "19")]
     pub struck: ::prost::alloc::string::String,
@@ -1606,6 +1617,9 @@ pub struct KeepPlan {
     /// names that limit in notes
     #[prost(string, tag = "8")]
     pub limit_name: ::prost::alloc::string::String,
+    /// the attempt's outputs include a model
+    #[prost(bool, tag = "1020")]
+    pub has_model: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct KeepFilesRequest {
@@ -1882,6 +1896,8 @@ pub struct SurveyRequest {
     pub git: ::core::option::Option<GitLookup>,
     #[prost(string, tag = "7")]
     pub listing: ::prost::alloc::string::String,
+    #[prost(bool, tag = "1020")]
+    pub is_host_data: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GitLookup {
@@ -1915,6 +1931,8 @@ pub struct SurveyReport {
     pub passing: bool,
     #[prost(string, tag = "8")]
     pub commit: ::prost::alloc::string::String,
+    #[prost(bool, tag = "1020")]
+    pub is_absent: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SurveyDone {

@@ -336,6 +336,36 @@ pub struct StartingServer {
     #[prost(bool, tag = "3")]
     pub is_slow: bool,
 }
+/// What a worker or a task has read.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Reads {
+    /// of the code snapshot; absent if any reads were not observed
+    #[prost(message, optional, tag = "1")]
+    pub files: ::core::option::Option<OpenedFiles>,
+    /// likewise for an evaluation's server
+    #[prost(message, optional, tag = "2")]
+    pub server_files: ::core::option::Option<OpenedFiles>,
+    /// data outside the workspace: each path's fingerprint, which is empty if it changed meanwhile
+    #[prost(btree_map = "string, string", tag = "3")]
+    pub host: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// of an ad hoc run: the commit of each Hugging Face model that it loaded
+    #[prost(btree_map = "string, string", tag = "1020")]
+    pub hub_models: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// of the files that it loaded from those models
+    #[prost(string, repeated, tag = "1021")]
+    pub hub_extensions: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OpenedFiles {
+    #[prost(string, repeated, tag = "1")]
+    pub paths: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
 /// In these requests, `stage` may be empty if the run has only one sweep.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetSweepRequest {
@@ -1119,7 +1149,7 @@ pub struct ShellRequest {
     /// the `sh` script that keeps the stage running
     #[prost(string, tag = "3")]
     pub script: ::prost::alloc::string::String,
-    /// the limit on the changed files that are kept; 0: the default
+    /// the limit on the changed files that are kept; 0: none
     #[prost(uint64, tag = "4")]
     pub changes_bytes_max: u64,
     /// stop the shell's stage after this long; 0: only if an ad hoc stage has a timeout
@@ -1614,6 +1644,9 @@ pub struct Task {
     /// the attempt that made a cached result, if known
     #[prost(string, tag = "931")]
     pub cached_from: ::prost::alloc::string::String,
+    /// absent in lists, and in a stage with several tasks
+    #[prost(message, optional, tag = "1020")]
+    pub reads: ::core::option::Option<Reads>,
 }
 /// Where clients reach a deployment.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1630,10 +1663,11 @@ pub struct DeploymentEndpoint {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KeptFiles {
     /// partial (what an unsuccessful attempt left at an output's path), checkpoint, changes (made in a
-    /// shell), wandb (W&B's offline runs), tensorboard or logged_model (from MLflow's `log_model`)
+    /// shell), wandb (W&B's offline runs), tensorboard, logged_model (from MLflow's `log_model`) or
+    /// undeclared (what a successful attempt wrote outside its outputs)
     #[prost(string, tag = "1")]
     pub kind: ::prost::alloc::string::String,
-    /// of the output, the checkpoint or the model; `_undeclared` for partial files outside all outputs
+    /// of the output, the checkpoint or the model; `_undeclared` for files outside all outputs
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
