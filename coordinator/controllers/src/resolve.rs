@@ -267,7 +267,9 @@ fn resolve_approval(ctx: &ControllerContext, state: &State, key: &TaskKey) -> Re
             Some(root) => content_key::list_snapshot_files(&ctx.store, &run.project, root).ok(),
             None => Some(Vec::new()),
         };
-        files.map(|files| dry_run(ctx, trial, run, &files, UncheckedResult::Runs)).unwrap_or_default()
+        files
+            .map(|files| dry_run(ctx, trial, run, &files, UncheckedResult::Runs))
+            .unwrap_or_default()
     };
     let read_file = |run: &Run, root, path: &str| read_warm_up_file(ctx, run, root, path);
     request_or_waive(state, key, &resolve, &read_file, &*ctx.store)

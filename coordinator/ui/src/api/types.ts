@@ -1591,6 +1591,10 @@ export interface NodesUpgrade {
   within_ms: number;
 }
 
+export interface OpenedFiles {
+  paths: string[];
+}
+
 export interface Output {
   name: string;
   kind: string;
@@ -1761,6 +1765,14 @@ export interface Quota {
 export interface RateLimit {
   requests: number;
   period_ms: number;
+}
+
+export interface Reads {
+  files?: OpenedFiles;
+  server_files?: OpenedFiles;
+  host: Record<string, string>;
+  hub_models: Record<string, string>;
+  hub_extensions: string[];
 }
 
 export interface Reason {
@@ -2620,6 +2632,7 @@ export interface Task {
   endpoint?: DeploymentEndpoint;
   reason_kind: string;
   cached_from: string;
+  reads?: Reads;
 }
 
 export interface TokenInfo {

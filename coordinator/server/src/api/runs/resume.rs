@@ -48,7 +48,8 @@ pub(super) fn resume_from(
 ) -> Result<(), Status> {
     let warnings = pin_checkpoints(ctx, state, earlier, submission)?;
     let view = ctx.replicated.local_view();
-    let prediction = predict(ctx, &view.state, view.index, submission, request, UncheckedResult::Runs)?;
+    let prediction =
+        predict(ctx, &view.state, view.index, submission, request, UncheckedResult::Runs)?;
     let is_cached = |stage: &StageName| prediction.stages.get(stage).is_some_and(|it| it.cached);
 
     let relevant = warnings.into_iter().filter(|(stage, _)| !is_cached(stage));

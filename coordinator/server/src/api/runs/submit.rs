@@ -583,7 +583,8 @@ pub(super) fn describe_uncached_upstream(
     }
 
     let view = ctx.replicated.local_view();
-    let prediction = predict(ctx, &view.state, view.index, submission, request, UncheckedResult::IsRestored)?;
+    let prediction =
+        predict(ctx, &view.state, view.index, submission, request, UncheckedResult::IsRestored)?;
     let cached_upstream = submission
         .pipeline
         .stages

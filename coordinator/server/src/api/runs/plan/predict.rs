@@ -109,7 +109,8 @@ pub(crate) fn predict(
         ProjectSweepStore::for_plan(&ctx.store, &submission.project, &submission.code_files);
     // Each round resolves at least one task or advances a sweep, or is the last.
     while let Some(run) = state.run(&submission.project, &name).cloned() {
-        let items = dry_run(&ctx.controller_context(), &state, &run, &submission.code_files, unchecked);
+        let items =
+            dry_run(&ctx.controller_context(), &state, &run, &submission.code_files, unchecked);
         if items.is_empty() {
             let step = sweep_step(ctx, &state, &run, &sweep_store);
             if step.is_some_and(|step| applier.apply(&mut state, step).is_ok()) {
