@@ -15,7 +15,7 @@ mod save_request;
 mod status;
 
 pub(crate) use context::{CheckpointContext, CheckpointedWorker};
-pub(crate) use folder::restored_outputs;
+pub(crate) use folder::restored_paths;
 pub(crate) use restore::restore;
 pub(crate) use save_request::{
     SaveReason, checkpoint_before_time_limit, record_termination, request_save_and_exit,

@@ -61,6 +61,7 @@ mod progress;
 mod publish;
 mod python_env;
 mod ranks;
+mod read_observer;
 mod reads;
 pub(crate) mod ready_files;
 mod registry;

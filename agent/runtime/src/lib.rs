@@ -15,7 +15,6 @@ pub mod environment;
 mod exec_helper;
 pub mod git_refs;
 pub mod host_cas;
-mod host_reads;
 mod isolation;
 mod launcher;
 pub mod listeners;
@@ -37,7 +36,6 @@ pub mod workspace;
 mod zygote;
 
 pub use account::Account;
-pub use host_reads::HostReads;
 pub use isolation::{Isolation, PIDS_BY_NAMESPACE_MIN, ProbeError};
 pub use launcher::{LaunchError, Launcher};
 pub use overlay::WorkspaceOverlay;
@@ -46,7 +44,7 @@ pub use processes::{
     LeftoverProcess, RANK_LAUNCHER_MARK, StageProcess, WORKER_MARKER, cpu_ticks, exec_session_pids,
     kill_marked_processes,
 };
-pub use shim::with_read_only_paths;
+pub use shim::{HostReads, with_read_only_paths};
 pub use spec::{CgroupLimits, IsolationMode, SpecError, SpoolLimits, UnixUser, WorkerSpec};
 pub use stall::STALL_TIMEOUT;
 pub use status::{ExitReason, ExitStatus, StatusError};

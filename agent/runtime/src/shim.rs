@@ -30,6 +30,7 @@ mod container_env;
 mod container_stop;
 mod control;
 mod event_loop;
+mod host_reads;
 mod host_shutdown;
 mod keeper;
 mod mounts;
@@ -40,8 +41,8 @@ mod start;
 
 pub(crate) use closed_devices::stage_variables;
 pub(crate) use container_env::push_export_line;
+pub use host_reads::HostReads;
 pub(crate) use keeper::{IDLE_MESSAGE, LaunchRequest, PACKET_MAX, PATH_MAX, run_keeper};
-pub(crate) use read_only::unescaped;
 pub use read_only::with_read_only_paths;
 pub(crate) use stage::StageCommand;
 pub(crate) use start::STATUS_RESERVED_BYTES;

@@ -215,12 +215,6 @@ stages:
             ("", "serve.py=1", "serve.py=1x", "file serve.py"),
             ("inputs: { days: file:days }", "README.md=1", "days/2/a.csv=1", ""),
             ("inputs: { d: { from: 'dataset://d', at: lib.py } }", "lib.py=1", "", ""),
-            (
-                "inputs: { d: { from: 'dataset://d', at: . } }",
-                "lib.py=1",
-                "lib.py=2",
-                "file lib.py",
-            ),
             ("", "serve.py", "app.py", "file app.py (new), file serve.py (deleted)"),
             ("", "README.md=1", "test/a.csv=1 out/m=1 runyard_eval.py=1 .runyardignore=1", ""),
             ("code: [serve.py]", "=1", "=2", "file lib.py, file serve.py, file train.py"),

@@ -4,6 +4,8 @@ pub mod checkpoints;
 pub mod convert;
 pub mod devices;
 pub(crate) mod exit;
+#[cfg(test)]
+mod fake_leader;
 mod finish;
 mod first_failure;
 mod gang_parts;

@@ -405,7 +405,8 @@ schema_maps! {
         /// a server, they replace the whole snapshot as its code.
         code: Option<OneOrMany>,
         /// Glob patterns for files whose changes never run the stage again, even if it opens them.
-        /// Requirements, an evaluation's test and a server's imports always count.
+        /// Requirements, an evaluation's test and a server's imports always count. `mount:/PATH` says
+        /// that a path of the host is no data.
         code_exclude: Option<OneOrMany>,
         /// The Python environment to run the command in. Cannot be combined with `image`. Default:
         /// the software on the host.

@@ -19,7 +19,7 @@ mod verdict;
 mod watcher;
 
 pub(super) use shards::ShardRule;
-pub(crate) use watcher::{FolderWatcher, restored_outputs};
+pub(crate) use watcher::{FolderWatcher, restored_paths};
 
 use std::path::Path;
 

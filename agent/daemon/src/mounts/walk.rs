@@ -32,6 +32,8 @@ const NAMES_MAX: usize = 1_000_000;
 const BATCH_ENTRIES: usize = 256;
 /// Bytes read from a file at a time.
 const READ_BYTES: usize = 1 << 20;
+/// Python's bytecode, which a mere import writes. It is left out.
+const BYTECODE: &str = "__pycache__";
 /// The hash context. Increment its number whenever identical files would get a different digest.
 const HASH_CONTEXT: &str = "runyard mount survey 1";
 
@@ -121,10 +123,11 @@ pub(super) fn fingerprint(
 
     let metadata =
         EntryMetadata::at(CWD, root).map_err(|error| walk.unreadable(Path::new(""), error))?;
-    (walk.device, walk.changed_ms) = (metadata.device, metadata.changed_ms);
+    walk.device = metadata.device;
     if metadata.kind == S_IFDIR {
         let top = Dir::open(root, DIR_FLAGS, Mode::empty());
         let top = top.map_err(|errno| walk.unreadable(Path::new(""), errno))?;
+        walk.note_folder_change(&top, metadata.changed_ms);
         walk.walk_tree(top)?;
     } else {
         // Open a single file through its parent directory, like any other entry.
@@ -204,13 +207,21 @@ impl MountWalker<'_> {
         Ok(())
     }
 
+    /// Counts the time of a folder's last change, unless its bytecode may account for that.
+    fn note_folder_change(&mut self, dir: &Dir, changed_ms: u64) {
+        let bytecode = EntryMetadata::at(dir.as_fd(), Path::new(BYTECODE));
+        if !bytecode.is_ok_and(|it| it.changed_ms >= changed_ms) {
+            self.changed_ms = self.changed_ms.max(changed_ms);
+        }
+    }
+
     /// Reads and sorts the names in a directory.
     fn list(&mut self, mut dir: Dir, path: PathBuf) -> Result<WalkFrame, WalkError> {
         let mut names = Vec::new();
         for entry in dir.iter() {
             let entry = entry.map_err(|errno| self.unreadable(&path, errno))?;
             let name = entry.file_name();
-            if !matches!(name.to_bytes(), b"." | b"..") {
+            if ![".", "..", BYTECODE].map(str::as_bytes).contains(&name.to_bytes()) {
                 names.push(name.to_owned());
             }
             if self.names + names.len() > NAMES_MAX {
@@ -247,7 +258,9 @@ impl MountWalker<'_> {
         self.check_cancelled()?;
         self.progress.files.fetch_add(1, Ordering::Relaxed);
         let metadata = metadata.map_err(|error| self.unreadable(path, error))?;
-        self.changed_ms = self.changed_ms.max(metadata.changed_ms);
+        if metadata.kind != S_IFDIR {
+            self.changed_ms = self.changed_ms.max(metadata.changed_ms);
+        }
 
         self.hash_field(path.as_os_str().as_bytes());
         self.hash.update(&metadata.kind.to_le_bytes());
@@ -255,6 +268,7 @@ impl MountWalker<'_> {
             S_IFDIR => {
                 let child = Dir::openat(dir, name.as_c_str(), DIR_FLAGS, Mode::empty());
                 let child = child.map_err(|errno| self.unreadable(path, errno))?;
+                self.note_folder_change(&child, metadata.changed_ms);
                 // The directory may be the mount point of another file system.
                 if self.all_on_network_fs && metadata.device != self.device {
                     self.all_on_network_fs = network_fs::is_open_dir_on_network_fs(&child);
@@ -516,6 +530,16 @@ mod tests {
             touch(&path(number), 1_000);
             assert!(!seen.insert(looked(dir.path(), false).expect("a digest")), "{number}");
         }
+    }
+
+    #[test]
+    fn bytecode_changes_neither_the_digest_nor_the_time() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let scan = || fingerprint(dir.path(), false, None, &WalkProgress::default(), &|| true);
+        let before = scan().expect("a digest");
+        fs_err::create_dir(dir.path().join(BYTECODE)).expect("made");
+        fs_err::write(dir.path().join("__pycache__/a.pyc"), "1").expect("written");
+        assert_eq!(scan().expect("a digest"), MountFingerprint { changed_ms: Some(0), ..before });
     }
 
     #[test]

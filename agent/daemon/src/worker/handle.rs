@@ -23,7 +23,7 @@ use super::checkpointed_outputs;
 use super::gpu_attribution::ShareState;
 use super::ports::PortClaim;
 use super::prepared::PreparedWorker;
-use super::reads::ReadObserver;
+use super::read_observer::ReadObserver;
 use super::stall_timer::PreparationTimer;
 use super::watcher::WorkerEvents;
 use crate::checkpoints::{CheckpointWatcher, CheckpointedWorker};

@@ -1,35 +1,21 @@
 //! Observes what a worker reads, for the stage cache.
 
 mod host;
-mod hub_watch;
-mod snapshot_watch;
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, PoisonError};
 
 use runyard_blobs::TreeListing;
 use runyard_transport::task::blocking;
 use runyard_types::{OpenedFiles, TaskReads};
 
 pub(super) use self::host::watch_except;
-use self::hub_watch::HubWatch;
-use self::snapshot_watch::SnapshotWatch;
+use super::read_observer::{HubWatch, SnapshotWatch};
 use super::{WorkerContext, WorkerHandle};
 use crate::open_watch::OpenWatch;
 
 /// Maximum number of watched files in one snapshot. Each costs its reader a few microseconds.
 const WATCHED_FILES_MAX: usize = 20_000;
-
-/// The observation of one worker, or of its server.
-#[derive(Debug, Default)]
-pub(super) struct ReadObserver {
-    /// Absent for an adopted worker.
-    snapshot: Mutex<Option<SnapshotWatch>>,
-    /// Only an ad hoc run has it.
-    hub: Mutex<Option<HubWatch>>,
-    /// Set once the worker has ended.
-    result: OnceLock<TaskReads>,
-}
 
 /// Returns whether the reads of `part`, a worker or its evaluation server, are observed.
 fn is_observed(part: &WorkerHandle) -> bool {

@@ -183,7 +183,7 @@ fn parse_mountinfo_line(text: &[u8]) -> Option<(PathBuf, MsFlags)> {
 }
 
 /// Decodes mountinfo's `\ooo` octal escapes for spaces, tabs, newlines and backslashes.
-pub(crate) fn unescaped(text: &[u8]) -> Vec<u8> {
+pub(super) fn unescaped(text: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(text.len());
     let mut rest = text;
     while let [first, tail @ ..] = rest {

@@ -508,7 +508,7 @@ mod tests {
         for (state, expected) in [
             ("running", "d-1 has no outputs yet"),
             ("failed", "d-1 has no outputs, because it did not succeed"),
-            ("succeeded", "only the files that its `outputs` name"),
+            ("succeeded", "it left no files in its working directory"),
         ] {
             let task = v1::Task { key: "d-1/a".into(), state: state.into(), ..Default::default() };
             let stages = vec![v1::Stage { tasks: vec![task], ..Default::default() }];

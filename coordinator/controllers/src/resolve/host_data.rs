@@ -1,13 +1,13 @@
 //! Checks whether the host data that a cached result was made from is unchanged.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use runyard_agents::input_lookup::{FingerprintSubject, LookupStatus};
 use runyard_leader::scheduling::demands::demand;
-use runyard_state::State;
-use runyard_state::entity::Task;
 use runyard_types::{Digest, Parent};
 
+use super::WaitingTask;
 use super::mounts::{FingerprintStatus, MountPolicy};
 use crate::context::ControllerContext;
 
@@ -21,16 +21,24 @@ const LOOKUPS_MAX: usize = 4;
 pub(super) fn check_unchanged(
     ctx: &ControllerContext,
     policy: MountPolicy,
-    state: &State,
-    task: &Task,
+    (state, _, stage, task): WaitingTask<'_>,
     recorded: &BTreeMap<String, Option<Digest>>,
 ) -> FingerprintStatus {
+    let is_excluded = |path: &str| {
+        let mut excluded = stage.definitions().flat_map(|it| it.excluded_host_paths());
+        excluded.any(|it| Path::new(path).starts_with(it))
+    };
+    let recorded = BTreeMap::from_iter(recorded.iter().filter(|(path, _)| !is_excluded(path)));
+    let runs = |path: &str, reason: String| {
+        FingerprintStatus::Unknown(format!(
+            "{reason}; if it is no data, add `mount:{path}` to `code-exclude:`"
+        ))
+    };
+
     if let Some((path, _)) = recorded.iter().find(|(_, fingerprint)| fingerprint.is_none()) {
-        return FingerprintStatus::Unknown(format!(
-            "{path} changed during its last run, or could not be listed"
-        ));
+        return runs(path, format!("{path} changed during its last run, or could not be listed"));
     }
-    let (Some(first), Parent::Stage { run, stage }) = (recorded.keys().next(), &task.key.parent)
+    let (Some(&first), Parent::Stage { run, stage }) = (recorded.keys().next(), &task.key.parent)
     else {
         return FingerprintStatus::Known;
     };
@@ -49,12 +57,13 @@ pub(super) fn check_unchanged(
         match ctx.fingerprint_lookups.get_or_start(&stage, &subject, || demand(state, task)) {
             LookupStatus::Found(found) if Some(found.digest) == *fingerprint => {}
             LookupStatus::Found(_) => {
-                return FingerprintStatus::Unknown(format!("changed: {path}"));
+                return runs(path, format!("changed: {path}"));
             }
             LookupStatus::Unknown(reason) => {
-                return FingerprintStatus::Unknown(format!(
-                    "cannot determine whether {path} has changed: {reason}"
-                ));
+                return runs(
+                    path,
+                    format!("cannot determine whether {path} has changed: {reason}"),
+                );
             }
             LookupStatus::Underway => underway += 1,
         }

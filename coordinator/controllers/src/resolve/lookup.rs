@@ -132,7 +132,7 @@ impl CacheLookup<'_> {
     /// # Errors
     /// Says why the task runs in spite of `entry`.
     pub(super) fn check(&self, key: Digest, entry: StageCacheEntry) -> Result<CacheHit, String> {
-        let Self { ctx, waiting: (state, run, stage, task), mounts, mentions, .. } = *self;
+        let Self { ctx, waiting: (state, run, stage, _), mounts, mentions, .. } = *self;
         let is_mentioned =
             || *mentions.registry.get_or_init(|| mentions_registry(&*ctx.store, run, stage));
         let uses_datasets = || {
@@ -156,7 +156,7 @@ impl CacheLookup<'_> {
             (RegistryVerdict::Later, _) => FingerprintStatus::InProgress,
             (RegistryVerdict::Restore, None) => FingerprintStatus::Known,
             (RegistryVerdict::Restore, Some(reads)) => {
-                host_data::check_unchanged(ctx, mounts, state, task, &reads.host)
+                host_data::check_unchanged(ctx, mounts, self.waiting, &reads.host)
             }
         };
         match status {
@@ -258,6 +258,19 @@ mod tests {
         ] {
             assert_eq!(run(&peer.ctx, keys, texts), reason, "{keys} {texts:?}");
         }
+    }
+
+    #[tokio::test]
+    async fn excluded_host_path_does_not_count_for_an_earlier_result() {
+        let (peer, texts) = (TestPeer::new().await, ["main", "1"]);
+        let first = resolve_all(&peer.ctx, &submitted(&peer.ctx, "", texts).state).0.remove(0).1;
+        let Resolution::Queue { content_key: Some(key), .. } = first else { panic!("{first:?}") };
+        let host = [("/scratch/runs/log".to_owned(), None)].into();
+        put_result(&peer.ctx, key, "main", Some(TaskReads { host, ..TaskReads::default() }));
+
+        assert_eq!(run(&peer.ctx, "code-exclude: ['mount:/scratch/runs/']", texts), "since main");
+        let reason = run(&peer.ctx, "code-exclude: ['mount:/scratch/run']", texts);
+        assert!(reason.ends_with("add `mount:/scratch/runs/log` to `code-exclude:`"), "{reason}");
     }
 
     #[tokio::test]

@@ -358,41 +358,14 @@ pub fn gang_release_commands(
 mod tests {
     use std::sync::Arc;
 
-    use runyard_blobs::StoreError;
-    use runyard_blobs::tree::{Overlay, TreeError};
     use runyard_proto::agent::{Exit, Result as Ended};
     use runyard_proto::v1::Output;
     use runyard_state::FinishAttempt;
     use runyard_test_state::StateFixture;
-    use runyard_types::{Digest, ProjectName};
+    use runyard_types::Digest;
 
     use super::*;
-
-    struct FakeLeader(LeaderSoftState);
-
-    impl LeaderContext for FakeLeader {
-        fn soft_state(&self) -> &LeaderSoftState {
-            &self.0
-        }
-
-        fn has_tree(&self, _: &ProjectName, _: Digest) -> Result<bool, StoreError> {
-            Ok(true)
-        }
-
-        /// Always reports a path conflict.
-        fn merge_trees(&self, _: &ProjectName, _: &[Digest]) -> Result<Digest, Arc<StoreError>> {
-            let clash = TreeError::Clash { path: "rows".into(), first: 0, second: 1 };
-            Err(Arc::new(clash.into()))
-        }
-
-        fn overlay_trees(
-            &self,
-            _: &ProjectName,
-            _: &[(String, Digest)],
-        ) -> Result<Overlay<Digest>, Arc<StoreError>> {
-            Err(Arc::new(StoreError::Pending))
-        }
-    }
+    use crate::reports::fake_leader::FakeLeader;
 
     /// Returns how a gang of two finishes after both workers are released with these reports.
     fn finish_gang_with_reports(told: [WorkerReport; 2]) -> Box<FinishAttempt> {
@@ -404,7 +377,8 @@ mod tests {
         );
         env.queue("g-1/a", Vec::new());
         let attempt = env.place("g-1/a", &["n1", "n2"]);
-        let (known, state) = (FakeLeader(LeaderSoftState::new()), Arc::new(env.state.clone()));
+        let (known, state) =
+            (FakeLeader(LeaderSoftState::new(), || Ok(true)), Arc::new(env.state.clone()));
         let view = StateView { index: 1, state };
         let mut commands = Vec::new();
         for ((rank, node), told) in [(0, "n1"), (1, "n2")].into_iter().zip(told) {
@@ -504,7 +478,7 @@ mod tests {
             summary: "x".repeat(1 << 20),
             ..ended("", "", 1)
         };
-        let leader = FakeLeader(LeaderSoftState::new());
+        let leader = FakeLeader(LeaderSoftState::new(), || Ok(true));
         let view = StateView { index: 1, state: Arc::new(env.state.clone()) };
         let node = "n1".parse().expect("a name");
         let mut commands = ingest_reports(&leader, &view, &node, vec![report]).commands;

@@ -63,31 +63,8 @@ mod tests {
     use runyard_types::{NodeName, WorkerKey};
 
     use super::*;
+    use crate::reports::fake_leader::FakeLeader;
     use crate::reports::ingest::ingest_reports;
-
-    struct FakeLeader(LeaderSoftState, fn() -> Result<bool, StoreError>);
-
-    impl LeaderContext for FakeLeader {
-        fn soft_state(&self) -> &LeaderSoftState {
-            &self.0
-        }
-
-        fn has_tree(&self, _: &ProjectName, _: Digest) -> Result<bool, StoreError> {
-            self.1()
-        }
-
-        fn merge_trees(&self, _: &ProjectName, _: &[Digest]) -> Result<Digest, Arc<StoreError>> {
-            Err(Arc::new(StoreError::Pending))
-        }
-
-        fn overlay_trees(
-            &self,
-            _: &ProjectName,
-            _: &[(String, Digest)],
-        ) -> Result<Overlay<Digest>, Arc<StoreError>> {
-            Err(Arc::new(StoreError::Pending))
-        }
-    }
 
     #[test]
     fn last_checkpoint_is_awaited_while_it_is_read_but_not_during_an_outage() {

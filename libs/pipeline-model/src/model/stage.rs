@@ -470,7 +470,12 @@ impl Stage {
 
     /// Returns whether `code` or `code-exclude` leaves files out of the stage's declared code.
     pub fn narrows_code(&self) -> bool {
-        !self.code.is_empty() || !self.code_exclude.is_empty()
+        !self.code.is_empty() || self.code_exclude.len() > self.excluded_host_paths().count()
+    }
+
+    /// Returns the paths under `code-exclude` that are no data of the host. An empty one is the root.
+    pub fn excluded_host_paths(&self) -> impl Iterator<Item = &str> {
+        self.code_exclude.iter().filter_map(|pattern| pattern.strip_prefix("mount:"))
     }
 
     /// Returns the parameters under `test:`.

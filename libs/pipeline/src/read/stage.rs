@@ -164,6 +164,11 @@ fn read_code_exclude(cx: &mut ReadContext<'_>, node: &YamlNode) -> Vec<String> {
         cx.error(Code::BadGlob, &node.span, "`code-exclude` does not support `!`");
         cx.help("list only the files that do not count");
     }
+    let mut host_paths = patterns.iter().filter_map(|pattern| pattern.strip_prefix("mount:"));
+    if host_paths.any(|path| !path.is_empty() && !path.starts_with('/') || path.contains('*')) {
+        cx.error(Code::BadPath, &node.span, "`mount:` takes an absolute path without `*`");
+        cx.help("write a file or folder of the host, such as `mount:/scratch/runs`");
+    }
     patterns
 }
 

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use runyard_blobs::RelPath;
 use runyard_blobs::files::RootDir;
-use runyard_proto::agent::{CheckpointStatus, SavedCheckpoint};
+use runyard_proto::agent::{CheckpointStatus, SavedCheckpoint, WorkerSpec};
 use runyard_runtime::ExitReason;
 use runyard_support::{error_chain, wall_ms};
 use runyard_transport::task::blocking;
@@ -341,9 +341,15 @@ fn load_index(worker_dir: &Path) -> (SnapshotIndex, FolderManifest) {
     serde_json::from_slice(&bytes).unwrap_or_default()
 }
 
-/// Returns the paths of the output files that a prepared worker got from its checkpoint. Blocks.
-pub(crate) fn restored_outputs(worker_dir: &Path) -> BTreeSet<String> {
-    load_index(worker_dir).1.outputs.files.into_keys().collect()
+/// Returns the paths in the working directory that came from a checkpoint. The worker must not have
+/// started. Blocks.
+pub(crate) fn restored_paths(worker_dir: &Path, spec: &WorkerSpec) -> BTreeSet<String> {
+    let dir = spec.checkpoints.as_ref().and_then(|rule| RelPath::parse(&rule.path).ok());
+    let Some(dir) = dir else { return BTreeSet::new() };
+    let FolderManifest { files, links, outputs, .. } = load_index(worker_dir).1;
+    let inner = files.into_keys().chain(links.into_keys());
+    let inner = inner.map(|path| Path::new(dir.as_str()).join(path).display().to_string());
+    inner.chain(outputs.files.into_keys()).chain(outputs.links.into_keys()).collect()
 }
 
 /// Completes a snapshot with the worker's outputs. Blocks.

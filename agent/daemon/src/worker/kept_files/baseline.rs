@@ -1,4 +1,4 @@
-//! Tells what a worker wrote from what it started with: its code, inputs, checkpoint and overlays.
+//! Tells what a worker wrote from what it started with: its code, inputs and overlays.
 //!
 //! The *baseline* holds the versions of those files that could be mistaken for the worker's own. It is
 //! in the worker's directory, so that it survives the agent.
@@ -49,6 +49,11 @@ pub(super) fn save(
 ) -> std::io::Result<()> {
     let files = sources::list(spec, workspace).into_iter().flat_map(|source| source.files);
     let mut baseline: Baseline = files.map(|(path, version)| (path.to_string(), version)).collect();
+    // What an earlier attempt wrote counts as written by this one.
+    if spec.shell_host.is_none() {
+        let restored = crate::checkpoints::restored_paths(folder, spec);
+        baseline.retain(|path, _| !restored.contains(path));
+    }
     for path in earlier_changes {
         if let Some(version) = baseline.get_mut(path.as_str()) {
             *version = FileVersion::EARLIER_CHANGE;

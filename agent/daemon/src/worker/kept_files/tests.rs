@@ -1,7 +1,7 @@
 use std::path::PathBuf;
 
 use runyard_blobs::RelPath;
-use runyard_proto::agent::{OutputSpec, ShellHost};
+use runyard_proto::agent::{Checkpoints, OutputSpec, ShellHost};
 
 use super::*;
 
@@ -74,6 +74,20 @@ fn partial_output_has_only_what_the_attempt_wrote() {
         scene.write(path, "new");
     }
     assert_eq!(scene.kept(u64::MAX).0, ["rewritten.pt", "step-1/model.pt"]);
+}
+
+#[test]
+fn partial_output_has_what_came_from_a_checkpoint() {
+    let checkpoints = Some(Checkpoints { path: "out/ckpt/".into(), ..Checkpoints::default() });
+    let files = ["out/best.pt", "out/ckpt/last.pt", "out/input"];
+    let scene = Scene::start(WorkerSpec { checkpoints, ..stage("out") }, &files, &[]);
+    let index = r#"[{"roots": [], "saved": []}, {"files": {"last.pt": V},
+        "outputs": {"rank": 0, "files": {"out/best.pt": V}, "links": {}}}]"#;
+    let index = index.replace('V', r#"{"size": 1, "modified_ns": 1}"#);
+    fs_err::write(scene.dir.path().join("snapshots"), index).expect("written");
+
+    baseline::save(scene.dir.path(), &scene.spec, &scene.workspace, &[]).expect("saved");
+    assert_eq!(scene.kept(u64::MAX).0, ["best.pt", "ckpt/last.pt"]);
 }
 
 #[test]

@@ -221,7 +221,7 @@ impl<'a> FileSearch<'a> {
 
     fn save_start_paths(&self) -> Option<()> {
         // What an earlier attempt wrote counts as written by this one.
-        let restored = crate::checkpoints::restored_outputs(self.folder);
+        let restored = crate::checkpoints::restored_paths(self.folder, self.spec);
         let mut listing = String::new();
         let gaps = walk(&RootDir::open(&self.work).ok()?, &RelPath::default(), ENTRIES_MAX, |it| {
             let stamp = it.entry.metadata().map(|file| stamp(&file)).unwrap_or_default();

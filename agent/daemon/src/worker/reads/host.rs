@@ -153,15 +153,13 @@ fn select(
     let is_input = |folder: &&PathBuf| {
         let is_output =
             below(&seen.written, folder).next().is_some() && below(&data, folder).next().is_none();
-        // Python lists the root of an editable install in each search for a module. If it loads a
-        // compiled one from there, the source is never opened.
+        // Python lists the root of an editable install in each search for a module.
         let is_only_searched =
-            ["pyproject.toml", "setup.py"].iter().any(|name| folder.join(name).exists())
-                && below(&data, &folder.join("__pycache__")).next().is_none();
+            ["pyproject.toml", "setup.py"].iter().any(|name| folder.join(name).exists());
         !is_output && !is_only_searched && rule.is_data(folder) && folder.is_dir()
     };
     let folders: Vec<PathBuf> = seen.folders.iter().filter(is_input).cloned().collect();
-    data.extend(folders);
+    data = data.into_iter().chain(folders).map(source_of).collect();
 
     for name in names {
         let (Ok(real), Ok(entry)) = (name.canonicalize(), name.metadata()) else { continue };
@@ -182,6 +180,15 @@ fn select(
         }
     }
     data
+}
+
+/// Replaces Python's bytecode by its source, which Python then does not open.
+fn source_of(path: PathBuf) -> PathBuf {
+    let cache = path.ancestors().take(2).find(|it| it.ends_with("__pycache__"));
+    let Some(folder) = cache.and_then(Path::parent) else { return path };
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    name.split_once('.')
+        .map_or(folder.to_owned(), |(module, _)| folder.join(format!("{module}.py")))
 }
 
 /// Returns the `paths` that are `folder` or in it.
@@ -239,6 +246,17 @@ mod tests {
         let classes = (0..100).map(|class| home.join(format!("set/train/{class}/a.jpg")));
         let many = classes.chain(paths("other/deep/er/x.csv")).collect();
         assert_eq!(fold(&mut rule, many), paths("set/train other/deep/er/x.csv"));
+    }
+
+    #[test]
+    fn bytecode_stands_for_its_source() {
+        for (path, source) in [
+            ("/lib/__pycache__/shared.cpython-312.pyc", "/lib/shared.py"),
+            ("/lib/__pycache__", "/lib"),
+            ("/lib/x.csv", "/lib/x.csv"),
+        ] {
+            assert_eq!(source_of(path.into()), Path::new(source));
+        }
     }
 
     #[test]

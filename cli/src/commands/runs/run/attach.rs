@@ -92,7 +92,7 @@ async fn follow_run(
 ) -> Result<v1::Run> {
     let mut stages = progress.stage_bars();
     let mut unexplained = Vec::from_iter(file.iter().flat_map(|file| &file.pipeline.stages));
-    unexplained.retain(|stage| stage.from_run.is_some() && stage.sibling.is_none());
+    unexplained.retain(|stage| stage.sibling.is_none());
     let mut formatter = LogFormatter::new(&env.printer).only_whole_lines(progress.is_live());
 
     // Settle the prefixes before the first line, so that all lines have the same layout.
@@ -114,7 +114,7 @@ async fn follow_run(
             RunUpdate::Run(current) => {
                 formatter.fit_prefixes_to(&current, /* part */ None);
                 unexplained.retain(|stage| {
-                    let line = reason_to_run(&current, stage.name.as_str());
+                    let line = reason_to_run(&current, stage);
                     line.inspect(|line| progress.print_line(line)).is_none()
                 });
                 // A failure is shown after the rest of the log, which would otherwise bury it.
@@ -160,11 +160,15 @@ fn waits_for_person(run: &v1::Run) -> CliError {
     ))
 }
 
-/// Returns a line that says why `stage` runs, once that is decided.
-fn reason_to_run(run: &v1::Run, stage: &str) -> Option<String> {
+/// Returns a line that says why `stage` runs, once that is decided, if an earlier result was refused.
+fn reason_to_run(run: &v1::Run, declared: &runyard_pipeline::Stage) -> Option<String> {
+    let stage = declared.name.as_str();
     let task = run.stages.iter().find(|it| it.name == stage)?.tasks.first()?;
-    let runs = !task.cached && !task.cache_reason.is_empty();
-    runs.then(|| escape_controls(&format!("  {stage} runs: {}", task.cache_reason)))
+    let reason = &task.cache_reason;
+    // Every reason about data on the host names `code-exclude:`.
+    let is_change = reason.starts_with("changed: ") || reason.contains("`code-exclude:`");
+    let runs = !task.cached && (is_change || declared.from_run.is_some() && !reason.is_empty());
+    runs.then(|| escape_controls(&format!("  {stage} runs: {reason}")))
 }
 
 /// Returns the message printed after detaching with Ctrl-C.

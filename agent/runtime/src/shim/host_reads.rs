@@ -17,8 +17,8 @@ use nix::libc::{S_IFDIR, S_IFMT};
 use nix::sys::fanotify::{EventFFlags, Fanotify, FanotifyEvent, InitFlags, MarkFlags, MaskFlags};
 use nix::sys::stat::fstat;
 
+use super::read_only::unescaped;
 use crate::clock::boottime_ms;
-use crate::shim::unescaped;
 use crate::status::ExitStatus;
 
 /// The file in the worker's directory. Each record is a letter for its kind, a path and a NUL.

@@ -28,7 +28,7 @@ const VARIABLES: [(&str, &str); 5] = [
 
 /// A watch on the files of the cached models. Its methods block.
 #[derive(Debug)]
-pub(super) struct HubWatch {
+pub(in crate::worker) struct HubWatch {
     cache: PathBuf,
     files: Vec<RelPath>,
     /// Without it, only downloads are noticed.
@@ -37,7 +37,7 @@ pub(super) struct HubWatch {
 
 impl HubWatch {
     /// Watches the cache that the command's variables lead to. It need not exist yet.
-    pub(super) fn start(variable: impl Fn(&str) -> Option<PathBuf>) -> Option<Self> {
+    pub(in crate::worker) fn start(variable: impl Fn(&str) -> Option<PathBuf>) -> Option<Self> {
         let cache = VARIABLES.iter().find_map(|(name, below)| Some(variable(name)?.join(below)))?;
         let files = model_files(&cache);
         let paths = files.iter().map(|file| cache.join(file.as_str()));
@@ -47,7 +47,7 @@ impl HubWatch {
 
     /// Returns the commit of each model with a new or opened file. Commits share their unchanged
     /// files, so the one with the most counts, and of equals the one that `main` leads to.
-    pub(super) fn finish(self) -> TaskReads {
+    pub(in crate::worker) fn finish(self) -> TaskReads {
         let Self { cache, files, watch } = self;
         let mut opened = watch.map(OpenWatch::finish).unwrap_or_default().into_iter();
         let unused = BTreeSet::from_iter(files.into_iter().filter(|_| opened.next() != Some(true)));

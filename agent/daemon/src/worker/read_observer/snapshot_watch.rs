@@ -21,7 +21,11 @@ pub(in crate::worker) struct SnapshotWatch {
 impl SnapshotWatch {
     /// Watches at most `limit` of the `files` in `work`; the largest folders count as opened instead.
     /// Returns `None` if that is impossible. Blocks.
-    pub(super) fn start(work: &Path, files: BTreeSet<String>, limit: usize) -> Option<Self> {
+    pub(in crate::worker) fn start(
+        work: &Path,
+        files: BTreeSet<String>,
+        limit: usize,
+    ) -> Option<Self> {
         let files = OpenedFiles(files);
         let (folders, watched): (BTreeSet<String>, BTreeSet<String>) =
             files.folded(limit)?.0.into_iter().partition(|path| path.ends_with('/'));
@@ -40,14 +44,14 @@ impl SnapshotWatch {
     }
 
     /// Forgets that the READMEs in `work` were opened so far. Blocks.
-    pub(super) fn forget_readmes(&mut self, work: &Path) {
+    pub(in crate::worker) fn forget_readmes(&mut self, work: &Path) {
         for (index, path) in self.watched.iter().enumerate().filter(|(_, it)| is_readme(it)) {
             self.watch.restart(index, &work.join(path));
         }
     }
 
     /// Ends the watch, and returns the files that count as opened. Blocks.
-    pub(super) fn finish(self) -> OpenedFiles {
+    pub(in crate::worker) fn finish(self) -> OpenedFiles {
         let Self { watch, watched, unwatched: mut opened } = self;
         for (path, was_opened) in watched.into_iter().zip(watch.finish()) {
             if was_opened {
