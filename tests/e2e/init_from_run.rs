@@ -68,18 +68,18 @@ fn three_commands_give_a_judged_deployment() {
     let answer = Command::new("python3").args(["-c", ask, &url]).output().expect("python3 starts");
     assert_eq!(CliOutput::new(url, answer).exits(0).stdout.trim(), r#"{"large": true}"#);
 
-    // A file that only a later training writes belongs to the model too.
-    write_files(&code, &[("train.py", &format!("{TRAIN_IN_ROOT}; open('shift', 'w').write('0')"))]);
-    user.cli(&["run", "--stage", "train"]).exits(0);
-    let run = user.cli(&["describe", "toy-3", "-o", "json"]).exits(0).json();
-    let files = run["stages"][0]["tasks"][0]["outputs"][0]["files"].to_string();
-    assert_eq!(files.trim_matches('"'), "3", "{run}");
-
     // The server has not opened the test, so a corrected label makes no revision.
     write_files(&code, &[("test.csv", &test_data.replace("\n24,0\n", "\n24,1\n"))]);
     user.cli(&["run"]).exits(0);
     let deployment = user.cli(&["deploy", "get", "toy", "-o", "json"]).exits(0).json();
     assert_eq!(deployment["revisions"].as_array().map(Vec::len), Some(1), "{deployment}");
+
+    // A file that only a later training writes belongs to the model too.
+    write_files(&code, &[("train.py", &format!("{TRAIN_IN_ROOT}; open('shift', 'w').write('0')"))]);
+    user.cli(&["run", "--stage", "train"]).exits(0);
+    let run = user.cli(&["describe", "toy-4", "-o", "json"]).exits(0).json();
+    let files = run["stages"][0]["tasks"][0]["outputs"][0]["files"].to_string();
+    assert_eq!(files.trim_matches('"'), "3", "{run}");
 }
 
 #[test]
@@ -123,6 +123,8 @@ fn host_data_becomes_a_mount_and_ignored_data_a_dataset() {
 
     write_files(&code, &[("data/scale", "1\n"), ("data/more", "2")]);
     assert_eq!(train(), (false, true), "the dataset replaces those files");
+    let rules = fs_err::read_to_string(code.join(".runyardignore")).expect("is written");
+    assert!(rules.contains("\n/data\n"), "{rules}");
     user.cli(&["datasets", "add", "toy-data", "data"]).exits(0);
     assert_eq!(train(), (true, false));
     write_files(share.path(), &[("limit", "25\n")]);

@@ -50,7 +50,8 @@ pub(crate) fn possible_keys(text: &str) -> impl Iterator<Item = &str> {
         let labelled = std::iter::once("").chain(runs.clone()).zip(runs);
         labelled.filter_map(move |(label, run)| {
             let is_hash = HASH_WORDS.iter().any(|word| word.eq_ignore_ascii_case(label))
-                || run.len() == 64 && line.contains("sha256");
+                || run.len() == 64 && line.contains("sha256")
+                || line.contains("hf://") && line.contains(&format!("@{run}"));
             (looks_random(run) && !(is_hash && is_hex(run))).then_some(run)
         })
     })

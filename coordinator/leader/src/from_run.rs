@@ -141,7 +141,10 @@ impl<'a> AdhocTask<'a> {
         let run = Run { pipeline: wanted.run.pipeline.clone(), ..self.run.clone() };
         let own =
             content_key::components(&run, &stage, self.task, &inputs, &variables, wanted.code);
-        differences.extend(wanted.components.describe_changes_since(&own));
+        // The ad hoc run had no inputs for its data, so one that is new only shows that the data differs.
+        differences.extend(wanted.components.describe_changes_since(&own).into_iter().map(|it| {
+            if it.starts_with("input ") { it.trim_end_matches(" (new)").to_owned() } else { it }
+        }));
         differences
     }
 
@@ -178,7 +181,16 @@ impl<'a> AdhocTask<'a> {
         own_snapshot: &[CodeFile],
     ) -> bool {
         let files = BTreeMap::from_iter(snapshot.iter().map(|file| (&file.path, file)));
-        let is_shared = |it: &CodeFile| it.path == IGNORE_FILE || files.get(&it.path) == Some(&it);
+        // `init` moves git-ignored data from the snapshot to datasets.
+        let inputs = reader.pipeline.stages.iter().flat_map(|it| it.inputs.values());
+        let datasets = inputs.filter(|it| matches!(it.source, Source::Dataset(_)));
+        let places = Vec::from_iter(datasets.filter_map(|it| it.at.as_deref()));
+        let is_data = |path: &str| {
+            places.iter().any(|at| !at.is_empty() && std::path::Path::new(path).starts_with(at))
+        };
+        let is_shared = |it: &CodeFile| {
+            it.path == IGNORE_FILE || files.get(&it.path) == Some(&it) || is_data(&it.path)
+        };
         may_take_adhoc_result(state, reader, stage, self.run, own_snapshot.iter().all(is_shared))
     }
 }

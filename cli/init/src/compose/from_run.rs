@@ -254,7 +254,8 @@ fn report_host_dependencies(run: &ObservedRun, job: &mut Job) -> Result<(), Stri
     let values = commands.iter().flatten().filter_map(|word| word.text.rsplit('=').next());
     let is_host_path = |value: &&str| {
         ["/", "~/", "$HOME/"].iter().any(|start| value.starts_with(start) && value != start)
-            && !["/dev/", "/bin/", "/usr/", "/tmp"].iter().any(|start| value.starts_with(start))
+            && !["/dev/", "/usr/", "/tmp"].iter().any(|start| value.starts_with(start))
+            && !value.contains("/bin/")
             && !inputs::mounts(run).any(|it| is_within(it, value) || is_within(value, it))
     };
     for path in BTreeSet::from_iter(values.filter(is_host_path)) {

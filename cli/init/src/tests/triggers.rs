@@ -39,7 +39,7 @@ fn triggers(text: &str) -> Triggers {
 fn assert_commented_out_for_data(dir: &Path) {
     let text = generated(dir);
     assert!(triggers(&text).is_empty(), "{text}");
-    for part in ["this data is not: `data`.", "Commit it", "Git LFS", "`mount:`"] {
+    for part in ["this data is not: `data`.", "Commit it", "runyard datasets add"] {
         assert!(text.contains(part), "{part}\n{text}");
     }
     let uncommented = ["triggers:", "  push:", "  pull_request:"]

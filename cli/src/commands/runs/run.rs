@@ -37,7 +37,7 @@ pub(crate) use attach::{AttachOutcome, follow_until_detached};
 use failure_logs::{failed_tasks, is_failed_sweep};
 pub(crate) use file_warnings::snapshot_warnings;
 pub(crate) use git::{work_tree_paths, work_tree_root};
-pub(crate) use includes::include_in_snapshot;
+pub(crate) use includes::{include_in_snapshot, set_replaced_by_dataset};
 pub(crate) use slow_servers::SlowServerNotes;
 pub(crate) use source::{AdhocResourceArgs, RunSourceArgs};
 pub(crate) use submission::{UploadEstimate, prepare_plan, prepare_submission};

@@ -95,7 +95,7 @@ fn differences_with(adhoc: &str, pipeline: &str, files: &str, inputs: &[Resolved
 #[test]
 fn mount_of_the_data_that_the_adhoc_run_read_is_no_difference() {
     let pipeline = PIPELINE.replace("env:", "inputs: { data: 'mount:/data' }\n    env:");
-    for (content, expected) in [("january", ""), ("february", "input data (new)")] {
+    for (content, expected) in [("january", ""), ("february", "input data")] {
         let (path, fingerprint) = ("/data".to_owned(), Some(Digest::of(content.as_bytes())));
         let input = ResolvedInput {
             name: "data".into(),

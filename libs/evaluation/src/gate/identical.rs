@@ -6,6 +6,7 @@
 use super::comparability::{Tolerance, comparable_tables, table_of};
 use super::input::Side;
 use super::selection::{Scores, Source};
+use super::test_changes::is_relabeled;
 use crate::results::Table;
 
 /// Returns why the candidate cannot be worse than the baseline in `metric`, if that is so: they have
@@ -35,7 +36,16 @@ pub(super) fn identity_reason(
     let (table, _) = comparable_tables(candidate, baseline, tolerance).ok()?;
     let scores_alike =
         |side: &Side| table_of(side).is_ok_and(|other| have_equal_scores(table, other, metric));
-    (scores_alike(baseline) && released.is_none_or(scores_alike))
+    // A corrected label changes the score of an unchanged answer.
+    let differs_only_by_labels = |before: &Table| {
+        let shared = table.shared_examples(before);
+        let kept = shared.filter(|(now, old)| !is_relabeled((before, *old), (table, *now)));
+        let kept = Vec::from_iter(kept.map(|(now, _)| now));
+        !kept.is_empty() && have_equal_scores(&table.subset(&kept), before, metric)
+    };
+    let is_as_released =
+        |side: &Side| scores_alike(side) || table_of(side).is_ok_and(differs_only_by_labels);
+    (scores_alike(baseline) && released.is_none_or(is_as_released))
         .then(|| format!("the candidate has the {role}'s weights and the same scores"))
 }
 

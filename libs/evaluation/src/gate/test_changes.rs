@@ -178,7 +178,7 @@ fn has_other_figure(before: &Table, now: &Table, spec: &GateSpec) -> bool {
     })
 }
 
-fn is_relabeled((before, old): (&Table, usize), (now, new): (&Table, usize)) -> bool {
+pub(super) fn is_relabeled((before, old): (&Table, usize), (now, new): (&Table, usize)) -> bool {
     match (before.target(old), now.target(new)) {
         (Some(old_label), Some(new_label)) => old_label != new_label,
         // An error row may lack its label.

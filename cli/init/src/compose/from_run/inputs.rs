@@ -49,9 +49,6 @@ pub(super) fn declare(
     }
     inputs.extend(hub_models(run, &mut taken));
 
-    if mounts(run).next().is_some() {
-        job.notes.push("if your agents do not allow the `mount:` inputs, delete them: the cache watches those paths anyway".into());
-    }
     if !run.reads.hub_models.is_empty() {
         job.notes.push(
             "the `hf://` inputs have the commits that the run loaded; a private or gated model needs \
@@ -75,10 +72,8 @@ pub(super) fn hub_models(run: &ObservedRun, taken: &mut BTreeSet<String>) -> Map
     let unused = Vec::from_iter(unused);
     let inputs = run.reads.hub_models.iter().map(|(repository, commit)| {
         let mut input = json!(format!("hf://{repository}@{commit}"));
-        if unused.len() < WEIGHT_EXTENSIONS.len() {
-            // Every repository has `.gitattributes`, so no run warns that this matches nothing.
-            let pattern =
-                format!("!*.{{{}}}", [&unused[..], &["gitattributes"]].concat().join(","));
+        if (1..WEIGHT_EXTENSIONS.len()).contains(&unused.len()) {
+            let pattern = format!("!*.{{{}}}", unused.join(","));
             input = json!({ "from": input, "include": [pattern] });
         }
         (yaml::unique_name_from_path(repository, taken), input)
@@ -130,7 +125,9 @@ pub(super) fn data_outside_git(
     // A test's data is a path of its own, so that the training's data does not contain it.
     let tests = Vec::from_iter(test_paths(options));
     let results = BTreeSet::from_iter(run.written_files.iter().map(String::as_str));
-    for file in repository.files.paths().filter(|file| !results.contains(file)) {
+    // An earlier `init` may have taken the run's data out of the snapshot.
+    let files = repository.files.paths().chain(run.code_files.iter().map(String::as_str));
+    for file in files.filter(|file| !results.contains(file)) {
         let mut own = prefixes(file).skip_while(|it| !ignored.contains(it)).peekable();
         if own.peek().is_some() {
             let test = tests.iter().copied().find(|it| is_within(file, it) && !is_written(it));

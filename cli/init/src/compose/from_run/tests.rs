@@ -113,6 +113,7 @@ fn outputs_cover_the_next_runs_files_and_no_code() {
             "model: { path: \"m/{tokens,w.pt}*\", exclude: [\"/data\"], type: model, with-folder: true }",
             0,
         ),
+        ("img.tgz", "flowers/1.jpg unz/a.csv out/m.pt", "model: { path: out, type: model }", 0),
         ("raw/pets.zip", "raw/pets/1.png out/m.pt", "model: { path: out, type: model }", 0),
         ("", "m/a.pkl m/data/b.pth", "model: { path: m, type: model }", 0),
         (

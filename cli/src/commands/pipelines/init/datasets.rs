@@ -9,6 +9,7 @@ use runyard_output::escape_controls;
 
 use super::ask;
 use crate::commands::data::datasets;
+use crate::commands::runs::run::set_replaced_by_dataset;
 
 /// Adds each path in `proposed` to its dataset, if the user agrees. Returns whether it did.
 pub(super) async fn offer(
@@ -26,11 +27,13 @@ pub(super) async fn offer(
     let is_accepted = flags.yes || ask::is_interactive(env) && env.confirm(&question).is_ok();
     if !is_accepted {
         env.printer.note(&format!("  {problem}; to make datasets, repeat this with --force --yes"));
+        proposed.keys().try_for_each(|path| set_replaced_by_dataset(root, path, false))?;
         return Ok(false);
     }
 
     for (path, name) in proposed {
         datasets::add_quietly(env, name, &root.join(path)).await?;
+        set_replaced_by_dataset(root, path, true)?;
         let path = runyard_text::shell_quote_if_needed(path);
         env.printer.note(&escape_controls(&format!(
             "✓ added the dataset {name}; when the files change, run `runyard datasets add {name} {path}`"

@@ -1,6 +1,6 @@
 //! Adds what git ignores to the code snapshot, through `.runyardignore`.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use runyard_blobs::RelPath;
 use runyard_blobs::files::{ScanLimits, escape_pattern, scan_code};
@@ -9,13 +9,47 @@ use runyard_errors::{CliError, Result};
 use runyard_init::IGNORE_FILE_NAME;
 use runyard_output::escape_controls;
 
+/// Precedes each line that [`set_replaced_by_dataset`] adds.
+const DATASET_COMMENT: &str = "# A dataset replaces this:\n";
+
+/// Takes `path` out of the snapshot of `root`, or undoes that for the paths in and above it.
+///
+/// # Errors
+/// Fails if the rules cannot be read or written.
+pub(crate) fn set_replaced_by_dataset(root: &Path, path: &str, is_replaced: bool) -> Result<()> {
+    let file = rules_file(root);
+    let rules = if file.exists() { files::read_text(&file)? } else { return Ok(()) };
+    let pattern = format!("/{}", escape_pattern(Path::new(path.trim_start_matches("./"))));
+    let overlaps =
+        |line: &str| Path::new(line).starts_with(&pattern) || Path::new(&pattern).starts_with(line);
+
+    let mut parts = rules.split(DATASET_COMMENT);
+    let mut text = parts.next().unwrap_or_default().to_owned();
+    text.extend(parts.map(|part| match part.split_once('\n') {
+        Some((line, rest)) if overlaps(line) => rest.to_owned(),
+        _ => format!("{DATASET_COMMENT}{part}"),
+    }));
+    if is_replaced {
+        text = format!("{}\n{DATASET_COMMENT}{pattern}\n", text.trim_end());
+    }
+    if text != rules {
+        files::write_file_atomically(&file, &text, 0o644)?;
+    }
+    Ok(())
+}
+
+fn rules_file(root: &Path) -> PathBuf {
+    let file = root.join(IGNORE_FILE_NAME);
+    fs_err::canonicalize(&file).unwrap_or(file)
+}
+
 /// Makes the snapshot of `root` include the file or the whole folder at `path`, and says how.
 ///
 /// # Errors
 /// Fails if `path` is not in `root`, is a symlink that the snapshot leaves out, or the rules cannot be written.
 pub(crate) fn include_in_snapshot(env: &CommandContext, root: &Path, path: &str) -> Result<()> {
-    let file = root.join(IGNORE_FILE_NAME);
-    let file = fs_err::canonicalize(&file).unwrap_or(file);
+    set_replaced_by_dataset(root, path, false)?;
+    let file = rules_file(root);
     let rules = if file.exists() { files::read_text(&file)? + "\n" } else { String::new() };
     let mut lines = missing_lines(root, path)?;
     lines.retain(|line| !rules.lines().any(|known| known == line));
@@ -70,6 +104,21 @@ fn missing_lines(root: &Path, path: &str) -> Result<Vec<String>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn dataset_takes_its_path_out_of_the_snapshot_until_it_is_included_again() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (file, rules) = (rules_file(dir.path()), "!/data/\n!/data/**\n");
+        fs_err::write(&file, rules).expect("is written");
+        let set = |path: &str, is_replaced: bool| {
+            set_replaced_by_dataset(dir.path(), path, is_replaced).expect("is written");
+            fs_err::read_to_string(&file).expect("is read")
+        };
+        let replaced = format!("{rules}{DATASET_COMMENT}/data/val\n");
+        assert_eq!(set("data/val", true), replaced);
+        assert_eq!(set("other", false), replaced);
+        assert_eq!(set("./data/", false), rules);
+    }
 
     #[test]
     fn lines_include_the_path_and_nothing_beside_it() {

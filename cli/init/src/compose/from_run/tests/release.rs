@@ -276,7 +276,12 @@ fn host_data_and_hub_models_become_inputs() {
     run.reads.hub_models.insert("google/t5".into(), commit.clone());
     run.reads.hub_extensions = ["json", "safetensors"].map(String::from).into();
 
-    let (_, pipeline) = release(&run, &options(Some(SERVER), "test.csv", "")).expect("fits");
+    run.submission.stage.insert("run".into(), json!("/opt/env/bin/python train.py"));
+
+    let (generated, pipeline) =
+        release(&run, &options(Some(SERVER), "test.csv", "")).expect("fits");
+    assert!(!generated.text.contains("is outside"), "{}", generated.text);
+    assert_eq!(crate::random_text::possible_keys(&generated.text).next(), None);
     let sources = |stage: &str| {
         let inputs = pipeline.stage(stage).expect("exists").inputs.values();
         Vec::from_iter(inputs.map(|input| input.source.to_string()))
