@@ -188,7 +188,7 @@ pub const RULES: &[HealthRule] = &[
         RuleSource::Plugin,
     ),
     xid(31, "illegal memory access by a kernel", APPLICATION_ERROR, "", RuleSource::Plugin),
-    xid(43, "kernels stopped by an application error", APPLICATION_ERROR, "", RuleSource::Plugin),
+    xid(43, "kernels were stopped", APPLICATION_ERROR, "", RuleSource::Plugin),
     xid(
         45,
         "kernels aborted, for example after a kill",

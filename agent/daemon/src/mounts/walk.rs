@@ -32,7 +32,7 @@ const NAMES_MAX: usize = 1_000_000;
 const BATCH_ENTRIES: usize = 256;
 /// Bytes read from a file at a time.
 const READ_BYTES: usize = 1 << 20;
-/// Python's bytecode, which a mere import writes. It is left out.
+/// Python's bytecode, which a mere import writes. It is left out, unless a dataset version lists it.
 const BYTECODE: &str = "__pycache__";
 /// The hash context. Increment its number whenever identical files would get a different digest.
 const HASH_CONTEXT: &str = "runyard mount survey 1";
@@ -221,7 +221,7 @@ impl MountWalker<'_> {
         for entry in dir.iter() {
             let entry = entry.map_err(|errno| self.unreadable(&path, errno))?;
             let name = entry.file_name();
-            if ![".", "..", BYTECODE].map(str::as_bytes).contains(&name.to_bytes()) {
+            if !matches!(name.to_bytes(), b"." | b"..") {
                 names.push(name.to_owned());
             }
             if self.names + names.len() > NAMES_MAX {
@@ -235,6 +235,8 @@ impl MountWalker<'_> {
 
         if let Some(listed) = self.listed {
             names.retain(|name| listed.contains(&path.join(OsStr::from_bytes(name.to_bytes()))));
+        } else {
+            names.retain(|name| name.to_bytes() != BYTECODE.as_bytes());
         }
         names.sort_unstable();
         self.names += names.len();
