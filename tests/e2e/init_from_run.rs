@@ -74,6 +74,17 @@ fn three_commands_give_a_judged_deployment() {
     let deployment = user.cli(&["deploy", "get", "toy", "-o", "json"]).exits(0).json();
     assert_eq!(deployment["revisions"].as_array().map(Vec::len), Some(1), "{deployment}");
 
+    // A server that opens it is another server after each such edit. Its code does not name the file.
+    write_files(&code, &[("serve.py", &format!("open('tes' + 't.c' + 'sv').read(){SERVE}"))]);
+    let newest_revision = |test_data: &str| {
+        write_files(&code, &[("test.csv", test_data)]);
+        user.cli(&["run"]).exits(0);
+        let deployment = user.cli(&["deploy", "get", "toy", "-o", "json"]).exits(0).json();
+        deployment["revisions"].as_array().map(Vec::len)
+    };
+    assert_eq!(newest_revision(&test_data.replace("\n24,0\n", "\n24,1\n")), Some(2));
+    assert_eq!(newest_revision(&test_data), Some(3));
+
     // A file that only a later training writes belongs to the model too.
     write_files(&code, &[("train.py", &format!("{TRAIN_IN_ROOT}; open('shift', 'w').write('0')"))]);
     user.cli(&["run", "--stage", "train"]).exits(0);

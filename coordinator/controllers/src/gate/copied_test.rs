@@ -1,6 +1,10 @@
 //! Asks if far more of a test's files or rows are in what the training read than chance explains.
 //!
 //! Files are compared by their listings, and rows in the child process, because tables are untrusted.
+//! Data on a host is compared there, in the same child process.
+
+mod ask_nodes;
+mod host_search;
 
 use std::collections::BTreeSet;
 use std::io::Read;
@@ -13,9 +17,11 @@ use runyard_evaluation::gate::{DecisionRecord, Remark};
 use runyard_pipeline::{ExampleId, ExampleLayout, Risk, Stage};
 use runyard_requests::grpc_status::store_unavailable;
 use runyard_tables::{TableFormat, first_five};
-use runyard_types::ProjectName;
+use runyard_types::{Digest, ProjectName};
 use tonic::Status;
 
+use self::ask_nodes::copies_on_host;
+pub(super) use self::host_search::search_host;
 use super::child_process::find_copies_in_child;
 use super::earlier_runs::LoadedRun;
 use super::job::{job_header, read_exactly, read_job};
@@ -26,6 +32,7 @@ use crate::leaks::{LocatedFiles, ReadFiles, read_files};
 
 /// Maximum size of the tables that are compared on each side, in bytes.
 const TABLE_BYTES_MAX: u64 = 128 << 20;
+const ARCHIVE_ENDINGS: &str = ".7z .rar .tar .tar.bz2 .tar.gz .tar.xz .tar.zst .tgz .zip";
 
 /// The path and size of each table, how many of them are the test's, and its columns.
 type CopiesJob = (Vec<(String, u64)>, usize, TestColumns);
@@ -40,17 +47,26 @@ pub(super) async fn find(
     let (loaded, stage) = (current.clone(), evaluation.clone());
     let list = move |store: &BlobStore| {
         let files = read_files(store, (&*loaded.state, &*loaded.run), &stage);
-        (files.training.iter().find_map(|read| copied_files(&files.test, read)), files)
+        let test = contents(&files.test);
+        (files.training.iter().find_map(|read| copied_files(&test, read)), files)
     };
-    let (mut found, ReadFiles { test, training, mut unlisted }) =
+    let (mut found, ReadFiles { test, training, on_hosts, mut unlisted }) =
         read_store(&ctx.store, list).await?;
     if test.is_empty() && evaluation.examples.is_none() {
         return Ok(None);
     }
     for read in &training {
+        name_archives(read, &mut unlisted);
         if found.is_none() {
             let (project, columns) = (&current.run.project, test_columns(evaluation));
             found = copied_rows(ctx, project, (&test, read), columns, &mut unlisted).await?;
+        }
+    }
+    for data in &on_hosts {
+        if found.is_none() && !test.is_empty() {
+            let columns = test_columns(evaluation);
+            let search = copies_on_host(ctx, current, (&test, data), columns, &mut unlisted);
+            found = Box::pin(search).await;
         }
     }
 
@@ -60,9 +76,13 @@ pub(super) async fn find(
         record.remarks.push(Remark::note(text));
     }
     Ok(found.map(|(Copies { copied, total, .. }, noun, location)| {
+        let what = match total {
+            1 => format!("a copy of the test, {location}"),
+            _ => format!("{copied} of the test's {total} {noun}, as in {location}"),
+        };
         let text = format!(
-            "The model is tested on its training data: the training has read {copied} of the test's \
-             {total} {noun}, as in {location}. Test it on data that the training does not read."
+            "The model is tested on its training data: the training has read {what}. \
+             Test it on data that the training does not read."
         );
         let warning = Remark::warning("tested on its training data", text);
         SetupQuestion::new(Risk::TestInTraining, warning, &(location, &record.candidate.set_digest))
@@ -70,17 +90,29 @@ pub(super) async fn find(
 }
 
 /// The counts, what they count, and the location of a training file with a copy.
-type Finding = (Copies, &'static str, String);
+type Finding = (Copies, String, String);
 
-fn copied_files(test: &LocatedFiles, training: &LocatedFiles) -> Option<Finding> {
-    let contents = |files: &LocatedFiles| files.keys().map(|(_, id)| *id).collect::<Vec<_>>();
+fn contents(files: &LocatedFiles) -> Vec<Digest> {
+    files.keys().map(|(_, id)| *id).collect()
+}
+
+fn name_archives(files: &LocatedFiles, unlisted: &mut BTreeSet<String>) {
+    for (location, _) in files.keys() {
+        let name = location.to_ascii_lowercase();
+        if ARCHIVE_ENDINGS.split(' ').any(|ending| name.ends_with(ending)) {
+            unlisted.insert(format!("{location} (an archive)"));
+        }
+    }
+}
+
+fn copied_files(test: &[Digest], training: &LocatedFiles) -> Option<Finding> {
     let trained_on: Vec<_> = contents(training).into_iter().zip(0..).collect();
-    let copies = Copies::count(&contents(test), &trained_on)?;
+    let copies = Copies::count(test, &trained_on)?;
     let (location, _) = training.keys().nth(copies.first_file)?;
 
     // A whole test may be one file.
     let is_leak = copies.copied == copies.total || copies.exceed_chance();
-    is_leak.then(|| (copies, "files", location.clone()))
+    is_leak.then(|| (copies, "files".to_owned(), location.clone()))
 }
 
 async fn copied_rows(
@@ -115,10 +147,19 @@ async fn copied_rows(
         }
     };
 
-    let location = |index: usize| tables.get(index).map(|(location, _)| (*location).to_owned());
+    let locations: Vec<_> = tables.iter().map(|(location, _)| *location).collect();
+    Ok(row_finding(&found, &locations, unlisted))
+}
+
+fn row_finding(
+    found: &CopiedRows,
+    locations: &[&str],
+    unlisted: &mut BTreeSet<String>,
+) -> Option<Finding> {
+    let location = |index: usize| locations.get(index).map(|location| (*location).to_owned());
     let unreadable = found.unreadable_files.iter().filter_map(|index| location(*index));
     unlisted.extend(unreadable.map(|location| format!("the rows of {location} (unreadable)")));
-    Ok(found.copies.and_then(|copies| Some((copies, "rows", location(copies.first_file)?))))
+    found.copies.and_then(|copies| Some((copies, "rows".to_owned(), location(copies.first_file)?)))
 }
 
 /// Returns the tables among `files` with their locations, and adds those beyond the limit to `unlisted`.
