@@ -138,9 +138,14 @@ fn gate_asks_about_rows_and_files_of_the_test_that_the_training_opened() {
     let output = run(50, 10, WAITS);
     assert!(output.contains("10 of the test's 21 files, as in train/"), "{output}");
 
-    let with_archive = IN_SNAPSHOT.replace("train/* >", "train/* old.zip >");
-    write_files(&code, &[("runyard.yaml", &with_archive), ("old.zip", "PK")]);
-    run(30, 20, WAITS);
+    // Nothing in `/tmp` is host data.
+    let share = tempfile::tempdir_in(crate::target_tmpdir()).expect("a directory");
+    let parts = share.path().display();
+    let on_host = IN_SNAPSHOT.replace("train/* >", &format!("train/* old.zip {parts}/*.csv >"));
+    write_files(&code, &[("runyard.yaml", &on_host), ("old.zip", "PK")]);
+    write_files(share.path(), &[("p1.csv", "label,x\na,500\n"), ("p9.csv", &test)]);
+    let output = run(50, 20, WAITS);
+    assert!(output.contains("50 of the test's 50 rows, as in /"), "{output}");
     let shown = cluster.cli(&code, &["gate", "show", "seen-4/gate"]).stdout;
-    assert!(shown.contains("(an archive)"), "{shown}");
+    assert!(shown.contains("(an archive)") && !shown.contains("(on a host)"), "{shown}");
 }

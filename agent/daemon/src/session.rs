@@ -3,6 +3,7 @@
 
 pub(crate) mod capture_job;
 pub(crate) mod drain;
+mod gate_job;
 mod git_lookup;
 mod heartbeat;
 mod hello;

@@ -14,7 +14,7 @@ use runyard_proto::agent::{
 use runyard_transport::ClusterTarget;
 
 use super::renewal::{self, RenewalContext};
-use super::{capture_job, git_lookup, replay};
+use super::{capture_job, gate_job, git_lookup, replay};
 use crate::cache::{self, CacheContext};
 use crate::client::CoordinatorClient;
 use crate::containers;
@@ -83,6 +83,12 @@ impl RequestHandlers {
             let user = user.map(|user| (user.clone(), self.paths.home(user, users)));
             self.tasks.spawn("survey", async move {
                 git_lookup::handle(&client.channels, request.ticket, lookup, user).await;
+            });
+        } else if !request.gate_job.is_empty() {
+            let user = self.stage_users.for_project(&request.project).cloned();
+            let scratch = self.paths.cache();
+            self.tasks.spawn("survey", async move {
+                Box::pin(gate_job::handle(&client, request, user, scratch)).await;
             });
         } else if request.image.is_empty() {
             let (scanner, users) = (self.mount_scanner.clone(), self.stage_users.clone());

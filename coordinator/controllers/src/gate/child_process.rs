@@ -19,7 +19,7 @@ use serde::de::DeserializeOwned;
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 
-use super::copied_test::find_job_copies;
+use super::copied_test::{find_job_copies, search_host};
 use super::examples_job::compare_examples;
 use super::job::{GateJobResult, judge};
 use super::live::run_job;
@@ -40,6 +40,8 @@ const COMPARE_VARIABLE: &str = "RUNYARD_GATE_COMPARES_EXAMPLES";
 const COUNT_VARIABLE: &str = "RUNYARD_GATE_COUNTS_ROWS";
 /// Set for a child that looks for a test's rows in training data.
 const COPIES_VARIABLE: &str = "RUNYARD_GATE_FINDS_COPIES";
+/// Set by an agent for a child that looks for a test in its host's data.
+const HOST_VARIABLE: &str = "RUNYARD_GATE_SEARCHES_HOST";
 /// Set for a child that runs a job of the live controller.
 const LOOK_VARIABLE: &str = "RUNYARD_GATE_LOOKS_AT_TRAFFIC";
 /// Maximum size of the child's stderr in a reason, in bytes.
@@ -188,6 +190,7 @@ pub fn gate_child_main() -> i32 {
         Some(_) => encode(&compare_examples(input)),
         None if std::env::var_os(COUNT_VARIABLE).is_some() => encode(&count_job_rows(input)),
         None if std::env::var_os(COPIES_VARIABLE).is_some() => encode(&find_job_copies(input)),
+        None if std::env::var_os(HOST_VARIABLE).is_some() => encode(&search_host(input)),
         None if std::env::var_os(LOOK_VARIABLE).is_some() => run_job(input),
         None => encode(&judge(input)),
     };

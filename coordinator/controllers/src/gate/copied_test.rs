@@ -1,6 +1,10 @@
 //! Asks if far more of a test's files or rows are in what the training read than chance explains.
 //!
 //! Files are compared by their listings, and rows in the child process, because tables are untrusted.
+//! Data on a host is compared there, in the same child process.
+
+mod ask_nodes;
+mod host_search;
 
 use std::collections::BTreeSet;
 use std::io::Read;
@@ -13,9 +17,11 @@ use runyard_evaluation::gate::{DecisionRecord, Remark};
 use runyard_pipeline::{ExampleId, ExampleLayout, Risk, Stage};
 use runyard_requests::grpc_status::store_unavailable;
 use runyard_tables::{TableFormat, first_five};
-use runyard_types::ProjectName;
+use runyard_types::{Digest, ProjectName};
 use tonic::Status;
 
+use self::ask_nodes::copies_on_host;
+pub(super) use self::host_search::search_host;
 use super::child_process::find_copies_in_child;
 use super::earlier_runs::LoadedRun;
 use super::job::{job_header, read_exactly, read_job};
@@ -41,9 +47,10 @@ pub(super) async fn find(
     let (loaded, stage) = (current.clone(), evaluation.clone());
     let list = move |store: &BlobStore| {
         let files = read_files(store, (&*loaded.state, &*loaded.run), &stage);
-        (files.training.iter().find_map(|read| copied_files(&files.test, read)), files)
+        let test = contents(&files.test);
+        (files.training.iter().find_map(|read| copied_files(&test, read)), files)
     };
-    let (mut found, ReadFiles { test, training, mut unlisted }) =
+    let (mut found, ReadFiles { test, training, on_hosts, mut unlisted }) =
         read_store(&ctx.store, list).await?;
     if test.is_empty() && evaluation.examples.is_none() {
         return Ok(None);
@@ -53,6 +60,13 @@ pub(super) async fn find(
         if found.is_none() {
             let (project, columns) = (&current.run.project, test_columns(evaluation));
             found = copied_rows(ctx, project, (&test, read), columns, &mut unlisted).await?;
+        }
+    }
+    for data in &on_hosts {
+        if found.is_none() && !test.is_empty() {
+            let columns = test_columns(evaluation);
+            let search = copies_on_host(ctx, current, (&test, data), columns, &mut unlisted);
+            found = Box::pin(search).await;
         }
     }
 
@@ -76,7 +90,11 @@ pub(super) async fn find(
 }
 
 /// The counts, what they count, and the location of a training file with a copy.
-type Finding = (Copies, &'static str, String);
+type Finding = (Copies, String, String);
+
+fn contents(files: &LocatedFiles) -> Vec<Digest> {
+    files.keys().map(|(_, id)| *id).collect()
+}
 
 fn name_archives(files: &LocatedFiles, unlisted: &mut BTreeSet<String>) {
     for (location, _) in files.keys() {
@@ -87,15 +105,14 @@ fn name_archives(files: &LocatedFiles, unlisted: &mut BTreeSet<String>) {
     }
 }
 
-fn copied_files(test: &LocatedFiles, training: &LocatedFiles) -> Option<Finding> {
-    let contents = |files: &LocatedFiles| files.keys().map(|(_, id)| *id).collect::<Vec<_>>();
+fn copied_files(test: &[Digest], training: &LocatedFiles) -> Option<Finding> {
     let trained_on: Vec<_> = contents(training).into_iter().zip(0..).collect();
-    let copies = Copies::count(&contents(test), &trained_on)?;
+    let copies = Copies::count(test, &trained_on)?;
     let (location, _) = training.keys().nth(copies.first_file)?;
 
     // A whole test may be one file.
     let is_leak = copies.copied == copies.total || copies.exceed_chance();
-    is_leak.then(|| (copies, "files", location.clone()))
+    is_leak.then(|| (copies, "files".to_owned(), location.clone()))
 }
 
 async fn copied_rows(
@@ -130,10 +147,19 @@ async fn copied_rows(
         }
     };
 
-    let location = |index: usize| tables.get(index).map(|(location, _)| (*location).to_owned());
+    let locations: Vec<_> = tables.iter().map(|(location, _)| *location).collect();
+    Ok(row_finding(&found, &locations, unlisted))
+}
+
+fn row_finding(
+    found: &CopiedRows,
+    locations: &[&str],
+    unlisted: &mut BTreeSet<String>,
+) -> Option<Finding> {
+    let location = |index: usize| locations.get(index).map(|location| (*location).to_owned());
     let unreadable = found.unreadable_files.iter().filter_map(|index| location(*index));
     unlisted.extend(unreadable.map(|location| format!("the rows of {location} (unreadable)")));
-    Ok(found.copies.and_then(|copies| Some((copies, "rows", location(copies.first_file)?))))
+    found.copies.and_then(|copies| Some((copies, "rows".to_owned(), location(copies.first_file)?)))
 }
 
 /// Returns the tables among `files` with their locations, and adds those beyond the limit to `unlisted`.

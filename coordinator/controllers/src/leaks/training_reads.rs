@@ -7,7 +7,7 @@ use runyard_blobs::BlobStore;
 use runyard_blobs::tree::FileEntry;
 use runyard_leader::content_key::test_file_patterns;
 use runyard_leader::stage_spec::include_patterns;
-use runyard_pipeline::{IncludeFilter, Input, Stage};
+use runyard_pipeline::{IncludeFilter, Input, Stage, StageKind};
 use runyard_state::State;
 use runyard_state::entity::{ResolvedSource, Run, TaskState};
 use runyard_tables::TableFormat;
@@ -26,8 +26,18 @@ pub(crate) struct ReadFiles {
     /// What each stage has read, without the test itself, which a training may open to validate. Together,
     /// the rows that one stage passes to the next would look like rows that repeat by chance.
     pub(crate) training: Vec<LocatedFiles>,
+    pub(crate) on_hosts: Vec<HostData>,
     /// Describes the data that could not be listed.
     pub(crate) unlisted: BTreeSet<String>,
+}
+
+/// What a stage has read on its host, which only an agent can list.
+pub(crate) struct HostData {
+    pub(crate) stage: StageName,
+    /// Each path with its `include:` patterns, by its entry in [`ReadFiles::unlisted`].
+    pub(crate) paths: BTreeMap<String, (String, Vec<String>)>,
+    /// What the evaluation has read on its host.
+    pub(crate) test_paths: Vec<String>,
 }
 
 /// Lists both sides for `evaluation`. Blocks.
@@ -57,7 +67,52 @@ pub(crate) fn read_files(
     for files in &mut training {
         files.retain(|key, _| !test.contains_key(key));
     }
-    ReadFiles { test, training, unlisted: lister.unlisted }
+
+    let of_test = host_paths(inputs, evaluation).into_values();
+    let test_paths: Vec<_> = of_test.map(|(path, _)| path).collect();
+    let on_hosts = (run.pipeline.user_stages())
+        .filter(|stage| trainers.contains(&stage.name) && !makers.contains(&stage.name))
+        .map(|stage| HostData {
+            stage: stage.name.clone(),
+            paths: host_paths(inputs, stage),
+            test_paths: test_paths.clone(),
+        })
+        // A fork chooses its test, and so could probe the data with it.
+        .filter(|data| !data.paths.is_empty() && !run.policy.is_fork())
+        .collect();
+    ReadFiles { test, training, on_hosts, unlisted: lister.unlisted }
+}
+
+/// Returns the [`HostData::paths`] of `stage`. The validation data of a training is left out.
+fn host_paths(inputs: RunInputs<'_>, stage: &Stage) -> BTreeMap<String, (String, Vec<String>)> {
+    let RunInputs { state, run, .. } = inputs;
+    let mut paths = BTreeMap::new();
+    for task in state.stage_tasks(&run.project, &run.name, &stage.name) {
+        let read = task.result.reads.iter().flat_map(|reads| reads.host.keys());
+        // The root stands for unknown paths.
+        for path in read.filter(|path| *path != "/") {
+            paths.insert(host_note(run, path), (path.clone(), Vec::new()));
+        }
+    }
+    for input in inputs.inputs_read(stage) {
+        // Of a version in place, only the listed files count.
+        if let ResolvedSource::Mount { path, listing: None, .. } = &input.source
+            && inputs.may_be_data(stage, &input.name)
+            && (stage.kind == StageKind::Evaluation || !only_validates(&input.name))
+        {
+            let include = include_patterns(stage, &input.name).to_vec();
+            paths.insert(input_note(stage, &input.name), (path.clone(), include));
+        }
+    }
+    paths
+}
+
+fn host_note(run: &Run, path: &str) -> String {
+    format!("{} (on a host)", if run.policy.is_fork() { "data" } else { path })
+}
+
+fn input_note(stage: &Stage, name: &str) -> String {
+    format!("input `{name}` of {} (not stored)", stage.name)
 }
 
 /// Returns the stages from whose results `inputs` come, directly or not.
@@ -156,7 +211,7 @@ impl Lister<'_> {
                     .insert(format!("the files that {} opened (not observed)", stage.name));
             }
             let on_host = reads.into_iter().flat_map(|reads| reads.host.keys());
-            self.unlisted.extend(on_host.map(|path| format!("{path} (on a host)")));
+            self.unlisted.extend(on_host.map(|path| host_note(run, path)));
         }
         opened
     }
@@ -181,7 +236,7 @@ impl Lister<'_> {
             };
             let filter = IncludeFilter::new(include_patterns(stage, name)).ok();
             let Some((tree, filter)) = tree.zip(filter) else {
-                self.unlisted.insert(format!("input `{name}` of {} (not stored)", stage.name));
+                self.unlisted.insert(input_note(stage, name));
                 continue;
             };
             let selected = tree.files.iter().filter(|file| filter.matches(file.path.as_str()));
@@ -192,7 +247,7 @@ impl Lister<'_> {
 }
 
 /// Returns whether a path or an input's name is like `val`, and unlike `train_val`.
-fn only_validates(name: &str) -> bool {
+pub(crate) fn only_validates(name: &str) -> bool {
     is_held_out(name) && !name.to_ascii_lowercase().contains("train")
 }
 

@@ -1,0 +1,71 @@
+//! Runs a job of a gate that needs this node's data, in the gate's child process and as the project's
+//! user. The child limits its own resources, and answers with counts and names only.
+
+use std::io::{self, ErrorKind};
+use std::path::PathBuf;
+use std::process::Stdio;
+use std::time::Duration;
+
+use runyard_blobs::Downloader;
+use runyard_proto::agent::agent_client::AgentClient;
+use runyard_proto::agent::{SurveyReport, SurveyRequest};
+use runyard_runtime::Account;
+use runyard_support::error_chain;
+use runyard_types::{Digest, ProjectName};
+
+use crate::client::CoordinatorClient;
+
+/// The leader waits no longer.
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Sends one report. The job is downloaded into a temporary directory inside `scratch`.
+pub(super) async fn handle(
+    client: &CoordinatorClient,
+    request: SurveyRequest,
+    user: Option<Account>,
+    scratch: PathBuf,
+) {
+    let work = Box::pin(run(client, &request, user, scratch));
+    let Ok(answer) = tokio::time::timeout(TIMEOUT, work).await else { return };
+    let mut report = SurveyReport { ticket: request.ticket.clone(), ..SurveyReport::default() };
+    match answer {
+        Ok(answer) => report.gate_answer = answer.into(),
+        Err(error) => report.refused = error_chain(&error),
+    }
+    if let Err(status) = AgentClient::new(client.channels.unary()).surveyed(report).await {
+        // The next leader repeats the request.
+        tracing::debug!(%status, "failed to report a gate's job");
+    }
+}
+
+/// Returns the child's output. Dropping the future kills the child.
+async fn run(
+    client: &CoordinatorClient,
+    request: &SurveyRequest,
+    user: Option<Account>,
+    scratch: PathBuf,
+) -> io::Result<Vec<u8>> {
+    let project = ProjectName::new(&request.project).map_err(io::Error::other)?;
+    let root = Digest::parse(&request.gate_job).map_err(io::Error::other)?;
+    let folder = tempfile::Builder::new().prefix(".gate-job-").tempdir_in(scratch)?;
+    let downloader = Downloader::new(client.remote_store(&project));
+    downloader.fetch(root, folder.path()).await.map_err(io::Error::other)?;
+
+    let mut command = tokio::process::Command::new("/proc/self/exe");
+    command.arg("__gate").env_clear().env("RUNYARD_GATE_SEARCHES_HOST", "1").current_dir("/");
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
+    if let Some(account) = user {
+        command.uid(account.user.uid).gid(account.user.gid);
+    }
+
+    let mut child = command.spawn()?;
+    let mut stdin = child.stdin.take().ok_or(ErrorKind::BrokenPipe)?;
+    for number in 0_u32.. {
+        match tokio::fs::File::open(folder.path().join(number.to_string())).await {
+            Err(error) if error.kind() == ErrorKind::NotFound => break,
+            part => tokio::io::copy(&mut part?, &mut stdin).await?,
+        };
+    }
+    drop(stdin);
+    Ok(child.wait_with_output().await?.stdout)
+}

@@ -1,0 +1,107 @@
+//! Has an agent search a training's host data for the test. The test goes to the data, which stays.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use runyard_blobs::BlobStore;
+use runyard_blobs::chunk::split_into_chunks;
+use runyard_blobs::tree::{ContentRef, RelPath, TreeBuilder};
+use runyard_checks::TestColumns;
+use runyard_leader::scheduling::demands::demand;
+use runyard_leader::scheduling::placement::feasible_nodes;
+use runyard_proto::agent::{SurveyRequest, to_agent};
+use runyard_types::{Digest, NodeName, ProjectName, StageName, decode};
+
+use super::host_search::{HostAnswer, HostJob};
+use super::{Finding, tables_within_limit};
+use crate::context::ControllerContext;
+use crate::gate::earlier_runs::LoadedRun;
+use crate::gate::job::job_header;
+use crate::gate::rows::read_store;
+use crate::leaks::{HostData, LocatedFiles};
+
+/// How long all nodes together may take for one stage.
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+/// If a node answers, replaces the notes about `data` in `unlisted` by what that node left out.
+pub(super) async fn copies_on_host(
+    ctx: &ControllerContext,
+    current: &LoadedRun,
+    (test, data): (&LocatedFiles, &HostData),
+    columns: TestColumns,
+    unlisted: &mut BTreeSet<String>,
+) -> Option<Finding> {
+    let tables = tables_within_limit(test, unlisted);
+    let job = HostJob {
+        paths: data.paths.values().cloned().collect(),
+        test_paths: data.test_paths.clone(),
+        test_files: test.values().map(|file| (file.size, file.chunks.id)).collect(),
+        test_tables: tables.iter().map(|(name, file)| ((*name).to_owned(), file.size)).collect(),
+        columns,
+    };
+    let header = job_header(&job, test.len()).ok()?;
+    let contents: Vec<_> = tables.iter().map(|(_, file)| file.chunks).collect();
+
+    let (project, _guard) = (current.run.project.clone(), ctx.store.guard_against_collection());
+    let put = move |store: &BlobStore| put_job(store, &project, header, &contents);
+    let root = read_store(&ctx.store, put).await.ok()??;
+    let asking = Box::pin(ask(ctx, current, &data.stage, root));
+    let (found, left_out) = tokio::time::timeout(TIMEOUT, asking).await.ok()??;
+    unlisted.retain(|note| !data.paths.contains_key(note));
+    unlisted.extend(left_out);
+    found
+}
+
+/// Stores the child's input as a tree of numbered parts.
+fn put_job(
+    store: &BlobStore,
+    project: &ProjectName,
+    header: Vec<u8>,
+    tables: &[ContentRef],
+) -> Option<Digest> {
+    let (mut tree, chunks) = (TreeBuilder::new(), split_into_chunks(header.into()));
+    let name = |number: usize| RelPath::parse(&number.to_string()).ok();
+    let references: Vec<_> = chunks.iter().map(|chunk| chunk.reference()).collect();
+    tree.add_file(&name(0)?, false, &references).ok()?;
+    for (number, content) in (1..).zip(tables) {
+        tree.add_content(&name(number)?, false, *content).ok()?;
+    }
+    store.put_chunks(project, chunks).ok()?;
+    store.put_built_tree(project, tree.finish().ok()?).ok()
+}
+
+/// Asks the nodes on which `stage` ran, and then those on which it could, as after a cache hit.
+async fn ask(
+    ctx: &ControllerContext,
+    current: &LoadedRun,
+    stage: &StageName,
+    root: Digest,
+) -> Option<HostAnswer> {
+    let (state, project) = (&*current.state, &current.run.project);
+    let task = state.stage_tasks(project, &current.run.name, stage).next()?;
+    let workers = task.attempts.last().into_iter().flat_map(|attempt| &attempt.workers);
+    let mut nodes: Vec<NodeName> = workers.map(|worker| worker.node.clone()).collect();
+    let mut others = feasible_nodes(state, &demand(state, task));
+    others.retain(|node| !nodes.contains(node));
+    nodes.extend(others);
+
+    for node in nodes {
+        ctx.soft_state.grant_project(&node, project);
+        let request = |ticket| {
+            let (project, gate_job) = (project.to_string(), root.to_string());
+            let request = SurveyRequest { ticket, project, gate_job, ..SurveyRequest::default() };
+            to_agent::Message::Survey(request)
+        };
+        let sent = ctx.fingerprint_lookups.tickets.send_request(&ctx.soft_state, &node, request);
+        let Some(mut ticket) = sent.await else { continue };
+        let Some(report) = ticket.responses.recv().await else { continue };
+        // An older agent refuses the request, as a scan without a path.
+        let reason = match decode::<Result<HostAnswer, String>>("an answer", &report.gate_answer) {
+            Ok(Ok(answer)) => return Some(answer),
+            Ok(Err(reason)) => reason,
+            Err(error) => format!("{error}; {}", report.refused),
+        };
+        tracing::info!(%project, %node, reason, "failed to search host data for a test");
+    }
+    None
+}
