@@ -8,7 +8,7 @@ use std::sync::{Mutex, OnceLock};
 use runyard_types::TaskReads;
 
 pub(super) use self::hub_watch::HubWatch;
-pub(super) use self::snapshot_watch::SnapshotWatch;
+pub(super) use self::snapshot_watch::{SnapshotWatch, source_of};
 
 /// The observation of one worker, or of its server.
 #[derive(Debug, Default)]

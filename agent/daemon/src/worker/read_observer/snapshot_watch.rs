@@ -1,7 +1,7 @@
 //! Finds out which files of a code snapshot are opened in a working directory.
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use runyard_pipeline::named_files::is_readme;
 use runyard_types::OpenedFiles;
@@ -31,7 +31,8 @@ impl SnapshotWatch {
             files.folded(limit)?.0.into_iter().partition(|path| path.ends_with('/'));
         let mut unwatched = OpenedFiles(folders);
         let bytecode = files.0.iter().filter(|it| it.ends_with(".pyc") && unwatched.contains(it));
-        let sources: Vec<String> = bytecode.filter_map(|path| python_source(path)).collect();
+        let sources = bytecode.map(|path| source_of(path.into()).display().to_string());
+        let sources: Vec<String> = sources.filter(|path| !unwatched.contains(path)).collect();
         unwatched.0.extend(sources);
 
         match OpenWatch::start_unshared(watched.iter().map(|path| work.join(path))) {
@@ -55,7 +56,7 @@ impl SnapshotWatch {
         let Self { watch, watched, unwatched: mut opened } = self;
         for (path, was_opened) in watched.into_iter().zip(watch.finish()) {
             if was_opened {
-                opened.0.extend(python_source(&path));
+                opened.0.insert(source_of(PathBuf::from(&path)).display().to_string());
                 opened.0.insert(path);
             }
         }
@@ -63,15 +64,29 @@ impl SnapshotWatch {
     }
 }
 
-/// Returns the source of a file in `__pycache__`. Python only calls `stat` on it.
-fn python_source(path: &str) -> Option<String> {
-    let (folder, name) = path.strip_suffix(".pyc")?.rsplit_once("__pycache__/")?;
-    Some(format!("{folder}{}.py", name.split('.').next()?))
+/// Replaces Python's bytecode by its source, which Python then does not open.
+pub(in crate::worker) fn source_of(path: PathBuf) -> PathBuf {
+    let cache = path.ancestors().take(2).find(|it| it.ends_with("__pycache__"));
+    let Some(folder) = cache.and_then(Path::parent) else { return path };
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    name.split_once('.')
+        .map_or(folder.to_owned(), |(module, _)| folder.join(format!("{module}.py")))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn bytecode_stands_for_its_source() {
+        for (path, source) in [
+            ("/lib/__pycache__/shared.cpython-312.pyc", "/lib/shared.py"),
+            ("/lib/__pycache__", "/lib"),
+            ("/lib/x.csv", "/lib/x.csv"),
+        ] {
+            assert_eq!(source_of(path.into()), Path::new(source));
+        }
+    }
 
     #[test]
     fn opened_moved_and_unwatched_files_count_with_the_sources_of_bytecode() {

@@ -16,6 +16,7 @@ use tokio::time::{Instant, timeout_at};
 
 use self::data_rule::{DataRule, is_system, system_folders};
 use crate::mounts::{ScanTarget, scan};
+use crate::worker::read_observer::source_of;
 use crate::worker::{WorkerContext, WorkerHandle};
 
 /// Maximum number of paths of one worker. More are replaced by their common folders.
@@ -59,13 +60,10 @@ pub(super) async fn fingerprints(
         let found = parts.filter_map(|(part, opened)| find(&task_ctx, part, opened.as_ref()));
         found.flatten().collect::<BTreeSet<PathBuf>>()
     });
-    let Ok(Ok(paths)) = tokio::time::timeout(SEARCH_TIMEOUT, search).await else {
-        return BTreeMap::from([("/".to_owned(), None)]);
+    let paths = match tokio::time::timeout(SEARCH_TIMEOUT, search).await {
+        Ok(Ok(paths)) if paths.len() <= PATHS_MAX => paths,
+        _ => return BTreeMap::from([("/".to_owned(), None)]),
     };
-
-    if paths.len() > PATHS_MAX {
-        return BTreeMap::from([("/".to_owned(), None)]);
-    }
 
     let ran_ms = status.ended_ms.saturating_sub(status.started_ms);
     let deadline = Instant::now() + Duration::from_millis(ran_ms.clamp(SCANS_MS_MIN, SCANS_MS_MAX));
@@ -182,15 +180,6 @@ fn select(
     data
 }
 
-/// Replaces Python's bytecode by its source, which Python then does not open.
-fn source_of(path: PathBuf) -> PathBuf {
-    let cache = path.ancestors().take(2).find(|it| it.ends_with("__pycache__"));
-    let Some(folder) = cache.and_then(Path::parent) else { return path };
-    let name = path.file_name().unwrap_or_default().to_string_lossy();
-    name.split_once('.')
-        .map_or(folder.to_owned(), |(module, _)| folder.join(format!("{module}.py")))
-}
-
 /// Returns the `paths` that are `folder` or in it.
 fn below<'a>(paths: &'a BTreeSet<PathBuf>, folder: &'a Path) -> impl Iterator<Item = &'a PathBuf> {
     paths.range(folder.to_owned()..).take_while(move |path| path.starts_with(folder))
@@ -246,17 +235,6 @@ mod tests {
         let classes = (0..100).map(|class| home.join(format!("set/train/{class}/a.jpg")));
         let many = classes.chain(paths("other/deep/er/x.csv")).collect();
         assert_eq!(fold(&mut rule, many), paths("set/train other/deep/er/x.csv"));
-    }
-
-    #[test]
-    fn bytecode_stands_for_its_source() {
-        for (path, source) in [
-            ("/lib/__pycache__/shared.cpython-312.pyc", "/lib/shared.py"),
-            ("/lib/__pycache__", "/lib"),
-            ("/lib/x.csv", "/lib/x.csv"),
-        ] {
-            assert_eq!(source_of(path.into()), Path::new(source));
-        }
     }
 
     #[test]
