@@ -126,13 +126,12 @@ fn render(
         .map(|file| {
             format!(
                 "stages read parameters from {}, so `-p` cannot change those: edit the file, which reruns \
-                 every stage",
+                 the stages that open it",
                 yaml::comment_text(file)
             )
         })
         .collect();
     if enabled_stages().next().is_some() {
-        notes.push("every stage runs again when any file of the code changes: list its files under `code:`".into());
         notes.push("DVC has no gates or deployments, so none were generated".into());
     }
 
