@@ -1898,6 +1898,8 @@ pub struct SurveyRequest {
     pub listing: ::prost::alloc::string::String,
     #[prost(bool, tag = "1020")]
     pub is_host_data: bool,
+    #[prost(string, tag = "1060")]
+    pub gate_job: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GitLookup {
@@ -1933,6 +1935,8 @@ pub struct SurveyReport {
     pub commit: ::prost::alloc::string::String,
     #[prost(bool, tag = "1020")]
     pub is_absent: bool,
+    #[prost(bytes = "bytes", tag = "1060")]
+    pub gate_answer: ::prost::bytes::Bytes,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SurveyDone {
