@@ -60,6 +60,11 @@ impl Account {
     pub fn assume_fs_identity(&self) -> io::Result<()> {
         sys::set_thread_fs_identity(&self.user)
     }
+
+    /// Makes `command` run as this user, with all of its groups. Only root can start it then.
+    pub fn apply_to(&self, command: &mut std::process::Command) {
+        sys::run_as(command, &self.user);
+    }
 }
 
 #[cfg(test)]
@@ -89,5 +94,18 @@ mod tests {
         std::fs::set_permissions(&file, PermissionsExt::from_mode(0o600)).expect("changed");
         assert_eq!(read().expect("it can be nobody"), Err(io::ErrorKind::PermissionDenied));
         std::fs::read(&file).expect("this thread is who it was");
+    }
+
+    #[test]
+    fn command_gets_the_supplementary_groups() {
+        if !Uid::effective().is_root() {
+            return runyard_testkit::skip("it needs root, and a user `nobody`");
+        }
+        let mut account = Account::find("nobody").expect("the list of users").expect("a user");
+        account.user.groups = vec![4242];
+        let mut command = std::process::Command::new("id");
+        account.apply_to(command.arg("-G"));
+        let printed = command.output().expect("it runs").stdout;
+        assert_eq!(String::from_utf8_lossy(&printed), format!("{} 4242\n", account.user.gid));
     }
 }

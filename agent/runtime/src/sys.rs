@@ -336,6 +336,20 @@ pub(crate) fn set_rlimit(resource: i32, soft: u64, hard: u64) -> io::Result<()> 
     }
 }
 
+/// Makes `command` run as `user`. `Command::uid` would drop the supplementary groups.
+pub(crate) fn run_as(command: &mut std::process::Command, user: &UnixUser) {
+    use std::os::unix::process::CommandExt as _;
+
+    use nix::unistd::{Gid, setgid, setgroups, setuid};
+
+    let groups: Vec<Gid> = user.groups.iter().copied().map(Gid::from_raw).collect();
+    let (uid, gid) = (user.uid.into(), user.gid.into());
+    let switch =
+        move || Ok(setgroups(&groups).and_then(|()| setgid(gid)).and_then(|()| setuid(uid))?);
+    // SAFETY: the closure only makes system calls, and allocates nothing.
+    unsafe { command.pre_exec(switch) };
+}
+
 /// Gives only the current thread the file system identity of `user`, without root's access to other
 /// users' files.
 pub(crate) fn set_thread_fs_identity(user: &UnixUser) -> io::Result<()> {

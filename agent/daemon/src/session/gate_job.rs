@@ -55,7 +55,7 @@ async fn run(
     command.arg("__gate").env_clear().env("RUNYARD_GATE_SEARCHES_HOST", "1").current_dir("/");
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
     if let Some(account) = user {
-        command.uid(account.user.uid).gid(account.user.gid);
+        account.apply_to(command.as_std_mut());
     }
 
     let mut child = command.spawn()?;
