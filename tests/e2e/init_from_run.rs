@@ -87,8 +87,7 @@ fn three_commands_give_a_judged_deployment() {
 
     // A file that only a later training writes belongs to the model too.
     write_files(&code, &[("train.py", &format!("{TRAIN_IN_ROOT}; open('shift', 'w').write('0')"))]);
-    user.cli(&["run", "--stage", "train"]).exits(0);
-    let run = user.cli(&["describe", "toy-4", "-o", "json"]).exits(0).json();
+    let run = user.cli(&["run", "--stage", "train", "-o", "json"]).exits(0).json();
     let files = run["stages"][0]["tasks"][0]["outputs"][0]["files"].to_string();
     assert_eq!(files.trim_matches('"'), "3", "{run}");
 }

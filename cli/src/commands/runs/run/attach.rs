@@ -160,14 +160,14 @@ fn waits_for_person(run: &v1::Run) -> CliError {
     ))
 }
 
-/// Returns a line that says why `stage` runs, once that is decided, if an earlier result was refused.
+/// Returns a line that says why `stage` runs, once that is decided, if it might have been restored.
 fn reason_to_run(run: &v1::Run, declared: &runyard_pipeline::Stage) -> Option<String> {
     let stage = declared.name.as_str();
     let task = run.stages.iter().find(|it| it.name == stage)?.tasks.first()?;
     let reason = &task.cache_reason;
-    // Every reason about data on the host names `code-exclude:`.
-    let is_change = reason.starts_with("changed: ") || reason.contains("`code-exclude:`");
-    let runs = !task.cached && (is_change || declared.from_run.is_some() && !reason.is_empty());
+    let is_first_run = run.name.parse::<runyard_types::RunName>().is_ok_and(|it| it.number == 1);
+    let may_have_result = declared.cache && !is_first_run || declared.from_run.is_some();
+    let runs = may_have_result && !task.cached && !reason.is_empty();
     runs.then(|| escape_controls(&format!("  {stage} runs: {reason}")))
 }
 
