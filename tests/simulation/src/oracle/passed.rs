@@ -61,6 +61,17 @@ impl PassedCheck {
         if champion_in(seen.after).is_none() {
             (self.is_protected, self.owner) = (false, None);
         }
+        // A gate that passed before the alias was removed can still move it, when its run deploys.
+        let gate_run = |event: &&EventKind| {
+            let EventKind::AliasMoved { by, .. } = event else { return None };
+            by.strip_prefix("gate ")?.split('/').next()?.parse::<RunName>().ok()
+        };
+        if !self.is_protected
+            && seen.has_champion_changed()
+            && let Some(run) = seen.events.iter().find_map(gate_run)
+        {
+            (self.is_protected, self.owner) = (true, seen.has_rules().then_some(run.pipeline));
+        }
 
         // The upgrade cannot read an archived run's `approval:`. The next run that asks restores it.
         if let Some(deployer) = &self.approved_deployer {

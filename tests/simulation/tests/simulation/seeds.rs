@@ -263,6 +263,8 @@ fn seed_replays_identically_including_secret_encryption() {
 #[ignore = "long: replays seeds"]
 fn oracle_accepts_rare_outcomes() {
     let histories = [
+        // A release recreates an alias that was removed after its gate, and so owns it.
+        (1_799_510_421_863, None),
         // An alias that a person has moved back stays there when production fails to follow.
         (1_799_497_868_787, None),
         // Such a move makes a gate wait in a history without approvers.
