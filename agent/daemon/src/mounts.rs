@@ -26,6 +26,7 @@ use runyard_types::Digest;
 use tokio::time::Instant;
 
 pub(crate) use allowlist::canonical_allowed_path;
+pub(crate) use entries::swapped_ms;
 pub(crate) use listing::fetch_listing;
 use single_flight::{ScanQueues, ScanResultSender, ScanTicket};
 pub(crate) use single_flight::{ScanResult, ScanTarget};
@@ -125,7 +126,10 @@ impl MountScanner {
                 };
                 let result = match mount.is_host_data.then(|| mount.path.canonicalize()) {
                     None => canonical_allowed_path(&mount.path, &self.allowed).and_then(walk_from),
-                    Some(Ok(root)) => walk_from(root),
+                    Some(Ok(root)) => walk_from(root).map(|found| MountFingerprint {
+                        changed_ms: found.changed_ms.max(Some(swapped_ms(&mount.path))),
+                        ..found
+                    }),
                     Some(Err(error)) if error.kind() == ErrorKind::NotFound => {
                         Ok(MountFingerprint {
                             digest: Digest::of(b""),

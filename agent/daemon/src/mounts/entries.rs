@@ -5,12 +5,32 @@
 use std::ffi::CString;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
+use std::path::Path;
 
 use nix::libc::S_IFMT;
-use rustix::fs::{AtFlags, StatxFlags, statx};
+use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 
 /// Number of names that one thread queries.
 const NAMES_PER_THREAD: usize = 32;
+
+/// Returns when a folder or link on the way to `path` was last put in its place, in Unix milliseconds.
+pub(crate) fn swapped_ms(path: &Path) -> u64 {
+    let of_step = |step: &Path| {
+        let folder = step.parent()?;
+        let entry = EntryMetadata::at(CWD, step).ok()?;
+        let of_target = step.read_link().ok().map(|target| swapped_ms(&folder.join(target)));
+        // A rename modifies the parent, but not the entry. A new file in the entry does the opposite.
+        let is_moved = of_target.is_some() || entry.changed_ms > unix_ms(entry.modified);
+        let parent_ms = unix_ms(EntryMetadata::at(CWD, folder.join(".")).ok()?.modified);
+        is_moved.then_some(entry.changed_ms.min(parent_ms)).max(of_target)
+    };
+    // `exists` is false for a loop of links, which ends the recursion.
+    path.ancestors().take_while(|step| step.exists()).filter_map(of_step).max().unwrap_or(0)
+}
+
+fn unix_ms((seconds, nanos): (i64, u32)) -> u64 {
+    seconds.unsigned_abs().saturating_mul(1000).saturating_add(u64::from(nanos / 1_000_000))
+}
 
 /// The metadata of an entry that matters for a fingerprint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,8 +55,7 @@ impl EntryMetadata {
             device: (stat.stx_dev_major, stat.stx_dev_minor),
             size: stat.stx_size,
             modified: (stat.stx_mtime.tv_sec, stat.stx_mtime.tv_nsec),
-            changed_ms: (stat.stx_ctime.tv_sec.unsigned_abs().saturating_mul(1000))
-                .saturating_add(u64::from(stat.stx_ctime.tv_nsec / 1_000_000)),
+            changed_ms: unix_ms((stat.stx_ctime.tv_sec, stat.stx_ctime.tv_nsec)),
         })
     }
 

@@ -15,7 +15,7 @@ use runyard_types::{Digest, OpenedFiles, TaskReads};
 use tokio::time::{Instant, timeout_at};
 
 use self::data_rule::{DataRule, is_system, system_folders};
-use crate::mounts::{ScanTarget, scan};
+use crate::mounts::{ScanTarget, scan, swapped_ms};
 use crate::worker::read_observer::source_of;
 use crate::worker::{WorkerContext, WorkerHandle};
 
@@ -161,9 +161,13 @@ fn select(
 
     for name in names {
         let (Ok(real), Ok(entry)) = (name.canonicalize(), name.metadata()) else { continue };
-        if seen.unwatched.iter().any(|folder| real.starts_with(folder)) {
+        let is_swapped = swapped_ms(name) > status.started_ms;
+        // Reads through a link were seen under its earlier target, unless it leads to the stage's own files.
+        let is_relinked =
+            is_swapped && real != *name && below(&seen.written, &real).next().is_none();
+        if is_relinked || seen.unwatched.iter().any(|folder| real.starts_with(folder)) {
             // A new folder is the stage's own. A new file may have replaced the one that it read.
-            let is_new = entry.created().is_ok_and(|created| created >= started);
+            let is_new = !is_swapped && entry.created().is_ok_and(|created| created >= started);
             if (entry.is_file() || (entry.is_dir() && !is_new)) && rule.is_data(&real) {
                 data.insert(name.clone());
             }
@@ -235,6 +239,32 @@ mod tests {
         let classes = (0..100).map(|class| home.join(format!("set/train/{class}/a.jpg")));
         let many = classes.chain(paths("other/deep/er/x.csv")).collect();
         assert_eq!(fold(&mut rule, many), paths("set/train other/deep/er/x.csv"));
+    }
+
+    #[test]
+    fn folder_that_was_swapped_during_the_task_counts_as_changed() {
+        let home = tempfile::tempdir().expect("a folder");
+        let home = home.path().canonicalize().expect("it is there");
+        let [renamed, link] = ["data", "latest"].map(|name| home.join(name));
+        let started_ms = runyard_support::wall_ms() - 60_000;
+        for folder in ["new/train", "v2"] {
+            fs_err::create_dir_all(home.join(folder)).expect("made");
+        }
+        let new = std::fs::File::open(home.join("new")).expect("opened");
+        new.set_modified(UNIX_EPOCH).expect("set");
+        fs_err::rename(home.join("new"), &renamed).expect("renamed");
+        std::os::unix::fs::symlink("v2", &link).expect("linked");
+        assert!(swapped_ms(&renamed.join("train")) > started_ms);
+
+        let status = ExitStatus { started_ms, ..ExitStatus::default() };
+        let names = [renamed, link];
+        for (unwatched, expected) in [(vec![home.clone()], &names[..]), (Vec::new(), &names[1..])] {
+            let seen = HostReads { unwatched, ..HostReads::default() };
+            let data = select(&mut DataRule::for_home(&home), &seen, &names, &status);
+            assert_eq!(Vec::from_iter(data), expected);
+        }
+        std::os::unix::fs::symlink("loop", home.join("loop")).expect("linked");
+        assert_eq!(swapped_ms(&home.join("loop")), 0);
     }
 
     #[test]
