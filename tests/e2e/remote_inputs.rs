@@ -141,6 +141,18 @@ fn remote_inputs_are_fetched_once_and_bad_ones_stop_the_run_before_it_takes_a_gp
     assert_stops(&cluster, &escape, "escape-1", "`../x`");
 }
 
+#[test]
+fn stage_that_loads_another_commit_of_a_hub_model_is_stopped() {
+    let hub = MockHub::start();
+    let cluster = Cluster::builder(BINARY).agents(1).env("HF_ENDPOINT", hub.endpoint()).start();
+    cluster.set_secret("HF_TOKEN", TOKEN);
+    let command = "printf new > $HF_HUB_CACHE/models--org--name/refs/main; tail -f /dev/null";
+    let code = pipeline(&cluster, "p", &reading("hf://org/name@v1").replace("true", command));
+    cluster.cli(&code, &["run", "--detach"]).exits(0);
+    let run = ended(&cluster, "p-1", "failed");
+    assert!(task(&run, "train")["reason"].to_string().contains("got another commit"), "{run}");
+}
+
 /// Returns a stage `train` with one input.
 fn reading(input: &str) -> String {
     format!(

@@ -12,8 +12,9 @@ use runyard_blobs::RelPath;
 use runyard_proto::agent::{HubSnapshot, Input};
 
 use super::shell_words::shell_script;
+use super::{WorkerContext, WorkerHandle, outcome};
 use crate::fault::WorkerFailure;
-use crate::stage_files;
+use crate::{stage_files, worker_layout};
 
 /// The cache's directory in the workspace's root.
 const HUB: &str = "hub";
@@ -102,12 +103,27 @@ pub(super) fn has_cache(inputs: &[Input]) -> bool {
     inputs.iter().any(|input| input.hub.is_some())
 }
 
+/// Returns the failure of a task whose worker or server has loaded another commit, unless it allows that.
+pub(super) fn failure(ctx: &WorkerContext, worker: &WorkerHandle) -> Option<WorkerFailure> {
+    let spec = worker.spec();
+    let is_task = spec.serve.is_none() && spec.shell_host.is_none() && !worker.is_private_server();
+    outcome::tolerate_misread(&spec, is_task.then(|| misread(ctx, worker))??).err()
+}
+
+/// Returns the [`moved_ref_warning`] of a worker or its server.
+pub(super) fn misread(ctx: &WorkerContext, worker: &WorkerHandle) -> Option<String> {
+    worker.with_server().find_map(|part| {
+        let root = part.folder(&ctx.paths).join(worker_layout::WORKSPACE_DIR);
+        moved_ref_warning(&root, &part.spec().inputs)
+    })
+}
+
 /// Returns a warning if the stage has loaded another commit than the pinned one. A library that can
-/// reach the Hub asks it for the ref, and then rewrites the ref's file.
-pub(super) fn moved_ref_warning(root: &Path, inputs: &[Input]) -> Option<String> {
+/// reach the Hub asks it for the ref, and then rewrites the ref's file, which is empty for a moment.
+fn moved_ref_warning(root: &Path, inputs: &[Input]) -> Option<String> {
     refs(inputs).into_iter().find_map(|(name, pinned)| {
         let current = stage_files::read(root, &format!("{HUB}/{name}"), 64).ok()?;
-        (current != pinned.as_bytes()).then(|| {
+        (!current.is_empty() && current != pinned.as_bytes()).then(|| {
             format!(
                 "the stage asked the Hub for {name} and got another commit than the pinned {pinned}; \
                  set HF_HUB_OFFLINE=1, or load the input from its path"

@@ -26,7 +26,6 @@ use super::{
 use crate::checkpoints;
 use crate::fault::WorkerFailure;
 use crate::state_dir::AgentPaths;
-use crate::worker_layout;
 
 /// Fast path: collects the result of a worker that left only an exit status, as most small ones do,
 /// with a few small disk reads. Returns `None` if there is more to collect, or if these reads cannot
@@ -206,6 +205,10 @@ async fn collect_result(
         );
     }
     if let Outcome::Ended { cause, reason } = outcome {
+        if !was_stop_requested && let Some(failure) = hub_cache::failure(ctx, worker) {
+            report.has_misread_inputs = true;
+            return Err(failure);
+        }
         logged_error::add_logged_error(&ctx.paths, worker, was_stop_requested, report).await;
         let reason = logged_error::broken_pipe::explain(&ctx.paths, worker, report, reason).await;
         return Err(match outcome::built_in_failure(&spec, report) {
@@ -249,9 +252,8 @@ async fn check_inputs(
     report: &mut WorkerReport,
 ) -> Result<(), WorkerFailure> {
     let mut misreads = streamed_inputs::check_after_exit(ctx, worker, was_stop_requested).await?;
+    misreads.extend(hub_cache::misread(ctx, worker));
     for part in worker.with_server() {
-        let root = part.folder(&ctx.paths).join(worker_layout::WORKSPACE_DIR);
-        misreads.extend(hub_cache::moved_ref_warning(&root, &part.spec().inputs));
         misreads.extend(outside_reads::warning(ctx, part).await);
     }
     if !was_stop_requested {

@@ -12,7 +12,9 @@ use runyard_support::error_chain;
 use runyard_transport::task::{BlockingTask, blocking};
 
 use super::stop::stop;
-use super::{WorkerContext, WorkerHandle, container, device_handover, private_server, reads};
+use super::{
+    WorkerContext, WorkerHandle, container, device_handover, hub_cache, private_server, reads,
+};
 use crate::fault::WorkerFailure;
 
 /// Interval between polls without a notification. Notifications are only hints, and the kernel may
@@ -115,6 +117,10 @@ async fn wait_for_exit(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>) {
                 }
             }
             Ok(Some((WorkerDirState::Running | WorkerDirState::Prepared, shim_dir))) => {
+                // The task would otherwise fail only after all its work.
+                if hub_cache::failure(ctx, job).is_some() {
+                    Box::pin(stop(ctx, job, 0)).await;
+                }
                 // The shim was killed but part of it is stuck in the kernel, so no status will be
                 // written.
                 if matches!(shim_dir.is_dying(), Ok(true))
