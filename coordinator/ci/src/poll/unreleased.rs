@@ -11,6 +11,7 @@ use runyard_pipeline::{
 use runyard_proto::v1::CodeFile;
 use runyard_state::entity::UnreleasedChanges;
 use runyard_support::truncate_with_ellipsis;
+use runyard_types::{OpenedFiles, RunName, TaskReads};
 
 use super::pass::Poll;
 use super::pull_start::file_in;
@@ -30,7 +31,7 @@ impl Poll<'_> {
     ) -> Result<Option<UnreleasedChanges>, Problem> {
         for stage in &base.stages {
             let StageKind::Gate(gate) = &stage.kind else { continue };
-            let Some((champion, commit)) = self.champion_with_commit(gate) else { continue };
+            let Some((champion, commit, run)) = self.champion_with_commit(gate) else { continue };
             // The champion may come from another branch, or from a run that names no valid commit.
             let Ok(Some(commit)) = self.mirror.merge_base(&commit, base_commit).await else {
                 continue;
@@ -39,7 +40,15 @@ impl Poll<'_> {
             let changed = self.mirror.changed_paths(&commit, base_commit).await?;
             let old_files = self.files_with(&commit, super::files::Submodules::Reachable).await?;
             let old = file_in(&old_files, path).pipeline();
-            let paths = training_changes(base, old, gate, path, &changed);
+            let known = self.mirror.list_paths(&commit).await.unwrap_or_default();
+            let view = self.ctx.replicated.local_view();
+            let opened = |stage: &Stage| {
+                let tasks =
+                    view.state.stage_tasks(&self.repository.project, run.as_ref()?, &stage.name);
+                let reads = tasks.map(|it| it.result.reads.as_deref().cloned().unwrap_or_default());
+                reads.reduce(TaskReads::merged)?.files
+            };
+            let paths = training_changes(base, old, gate, path, &changed, &known, opened);
             if !paths.is_empty() {
                 let paths = truncate_with_ellipsis(&paths.join(", "), PATHS_BYTES_MAX);
                 return Ok(Some(UnreleasedChanges { champion, paths }));
@@ -48,8 +57,8 @@ impl Poll<'_> {
         Ok(None)
     }
 
-    /// Returns the short digest of the gate's champion, and the newest commit that promoted it.
-    fn champion_with_commit(&self, gate: &Gate) -> Option<(String, String)> {
+    /// Returns the short digest of the gate's champion, the newest commit that promoted it, and its run.
+    fn champion_with_commit(&self, gate: &Gate) -> Option<(String, String, Option<RunName>)> {
         let view = self.ctx.replicated.local_view();
         let against = &gate.against.as_ref()?.model;
         let ModelAt::Alias(alias) = &against.at else { return None };
@@ -59,18 +68,21 @@ impl Poll<'_> {
         let targets = model.aliases.get(alias)?.targets();
         let origin = targets.current()?.origin.as_ref();
         let commit = origin.map_or(&version.commit, |origin| &origin.commit);
-        Some((version.root.short(), commit.clone()))
+        let run = version.task.as_ref().and_then(|it| it.run().cloned());
+        Some((version.root.short(), commit.clone(), run))
     }
 }
 
 /// Returns those of the `changed` paths that affect the model which `gate` promotes. `old` is the
-/// pipeline file `path` before those changes.
+/// pipeline file `path` before those changes, when the repository had the `known` paths.
 fn training_changes(
     pipeline: &Pipeline,
     old: Option<&Pipeline>,
     gate: &Gate,
     path: &str,
     changed: &[String],
+    known: &[String],
+    opened: impl Fn(&Stage) -> Option<OpenedFiles>,
 ) -> Vec<String> {
     let mut names: BTreeSet<_> = gate.promote.iter().map(|promote| promote.stage.clone()).collect();
     names.extend(pipeline.lenders(&names));
@@ -97,7 +109,13 @@ fn training_changes(
     let mut paths = BTreeSet::new();
     for stage in stages {
         let code = code_files_in_listing(&files, stage, pipeline.version);
-        paths.extend(code.keys().map(|file| format!("{folder}{file}")));
+        // As in the stage cache, a listed or new file counts without having been opened.
+        let opened = if stage.code.is_empty() { opened(stage) } else { None };
+        let code = code.keys().map(|file| (file, format!("{folder}{file}")));
+        let code = code.filter(|(file, path)| {
+            opened.as_ref().is_none_or(|it| it.contains(file)) || !known.contains(path)
+        });
+        paths.extend(code.map(|(_, path)| path));
         let data = files.iter().filter(|file| is_in_file_input(stage, &file.path));
         paths.extend(data.map(|file| format!("{folder}{}", file.path)));
 
@@ -151,8 +169,16 @@ stages:
             ["ml/README.md", "ml/data/a.csv", "ml/data.md", "ml/train.py", "train.py", path]
                 .map(str::to_owned);
 
-        let paths = training_changes(&base, Some(&base), gate, path, &changed);
+        let paths = training_changes(&base, Some(&base), gate, path, &changed, &[], |_| None);
         assert_eq!(paths, ["ml/data/a.csv", "ml/train.py"]);
-        assert_eq!(training_changes(&base, Some(&pipeline("old")), gate, path, &[]), [path]);
+        let paths = training_changes(&base, Some(&pipeline("old")), gate, path, &[], &[], |_| None);
+        assert_eq!(paths, [path]);
+
+        let mut unlisted = base.clone();
+        unlisted.stages.iter_mut().for_each(|stage| stage.code.clear());
+        let changed = ["ml/serve.py", "ml/train.py", "ml/new.py"].map(str::to_owned);
+        let opened = |_: &Stage| Some(OpenedFiles(["train.py".to_owned()].into()));
+        let paths = training_changes(&unlisted, None, gate, path, &changed, &changed[..2], opened);
+        assert_eq!(paths, ["ml/new.py", "ml/train.py"]);
     }
 }
