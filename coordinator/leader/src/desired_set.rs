@@ -271,6 +271,7 @@ fn stage_spec(
     spec.python = stage_spec::pinned_python_environment(stage, task).as_ref().map(wire_python);
 
     spec.uses_entrypoint = stage.uses_entrypoint;
+    spec.is_ad_hoc = stage.role() == StageRole::AdHoc;
     spec.allows_misread_inputs = run.allows_misread_inputs(task);
     if let Some(job) = runyard_examples::ExamplesJob::of(stage) {
         spec.examples = serde_json::to_string(&job).ok()?;

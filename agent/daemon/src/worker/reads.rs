@@ -41,10 +41,10 @@ pub(super) fn forget_readmes(part: &WorkerHandle, work: &Path) {
     }
 }
 
-/// Starts to watch the Hugging Face cache of an ad hoc run, whose stage is `main`. `variable` looks into
-/// the command's environment. Blocks.
+/// Starts to watch the Hugging Face cache of an ad hoc run. `variable` looks into the command's
+/// environment. Blocks.
 pub(super) fn watch_hub_cache(worker: &WorkerHandle, variable: impl Fn(&str) -> Option<PathBuf>) {
-    if worker.spec().stage == "main" && is_observed(worker) {
+    if worker.spec().is_ad_hoc {
         let watch = HubWatch::start(variable);
         *worker.reads.hub.lock().unwrap_or_else(PoisonError::into_inner) = watch;
     }

@@ -251,11 +251,16 @@ fn report_host_dependencies(run: &ObservedRun, job: &mut Job) -> Result<(), Stri
     report_project_scripts(run.submission.python.as_ref(), job)?;
 
     let commands = shell::parse(&job.run)?.commands;
+    // The program that a command starts, or the script that it sources, is only read.
+    let is_program =
+        |word: &&str| shell::assignment(word).is_none() && !["source", "."].contains(word);
+    let programs = commands.iter().map(|words| words.iter().map(|it| &*it.text).find(is_program));
+    let prefix = run.submission.python.as_ref().map(|it| &*it.prefix).filter(|it| !it.is_empty());
     let values = commands.iter().flatten().filter_map(|word| word.text.rsplit('=').next());
     let is_host_path = |value: &&str| {
         ["/", "~/", "$HOME/"].iter().any(|start| value.starts_with(start) && value != start)
             && !["/dev/", "/usr/", "/tmp"].iter().any(|start| value.starts_with(start))
-            && !value.contains("/bin/")
+            && !programs.clone().chain([prefix]).flatten().any(|it| is_within(value, it))
             && !inputs::mounts(run).any(|it| is_within(it, value) || is_within(value, it))
     };
     for path in BTreeSet::from_iter(values.filter(is_host_path)) {

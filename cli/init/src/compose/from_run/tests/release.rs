@@ -276,11 +276,13 @@ fn host_data_and_hub_models_become_inputs() {
     run.reads.hub_models.insert("google/t5".into(), commit.clone());
     run.reads.hub_extensions = ["json", "safetensors"].map(String::from).into();
 
-    run.submission.stage.insert("run".into(), json!("/opt/env/bin/python train.py"));
+    let command = "source /opt/env/bin/activate; A=1 /opt/env/bin/python train.py --out /nas/bin/m";
+    run.submission.stage.insert("run".into(), json!(command));
 
     let (generated, pipeline) =
         release(&run, &options(Some(SERVER), "test.csv", "")).expect("fits");
-    assert!(!generated.text.contains("is outside"), "{}", generated.text);
+    let warns_of = |path: &str| generated.text.contains(&format!("`{path}"));
+    assert!(warns_of("/nas/bin/m") && !warns_of("/opt/env"), "{}", generated.text);
     assert_eq!(crate::random_text::possible_keys(&generated.text).next(), None);
     let sources = |stage: &str| {
         let inputs = pipeline.stage(stage).expect("exists").inputs.values();
