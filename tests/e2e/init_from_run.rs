@@ -122,23 +122,35 @@ fn host_data_becomes_a_mount_and_ignored_data_a_dataset() {
     let answer = "return post_json('/predict', example)['large']  #";
     write_files(&code, &[("runyard_eval.py", &script.replace("raise SystemExit", answer))]);
 
-    // Returns whether it trains, and whether it warns of the dataset.
-    let train = || {
+    let trains = || {
         let run = user.cli(&["run", "--stage", "train", "-o", "json"]).exits(0);
-        let trains = run.json()["stages"][0]["tasks"][0]["cached"] != true;
-        (trains, run.stderr.contains("runyard datasets add toy-data data"))
+        run.json()["stages"][0]["tasks"][0]["cached"] != true
     };
-    assert_eq!(train(), (false, false), "the first run's result is reused");
+    let is_refused = || {
+        let run = user.cli(&["run", "--stage", "train"]).exits(6);
+        assert!(run.stderr.contains("`runyard datasets add toy-data data`"), "{run}");
+    };
+    assert!(!trains(), "the first run's result is reused");
     user.cli(&["run", "--from", "eval", "--no-promote"]).exits(0);
 
-    write_files(&code, &[("data/scale", "1\n"), ("data/more", "2")]);
-    assert_eq!(train(), (false, true), "the dataset replaces those files");
+    // The edit counts although a teammate has added a version since.
+    write_files(&code, &[("data/more", "2"), ("data/.dvc/config", "is in no version")]);
+    write_files(home, &[("theirs/scale", "3")]);
+    user.cli(&["datasets", "add", "toy-data", "../theirs"]).exits(0);
+    is_refused();
     let rules = fs_err::read_to_string(code.join(".runyardignore")).expect("is written");
     assert!(rules.contains("\n/data\n"), "{rules}");
     user.cli(&["datasets", "add", "toy-data", "data"]).exits(0);
-    assert_eq!(train(), (true, false));
+    assert!(trains());
+
+    // A copy that is only behind, or absent, stops nothing. One that went back to a version does.
+    user.cli(&["datasets", "add", "toy-data", "../theirs"]).exits(0);
+    assert!(trains());
+    fs_err::remove_file(code.join("data/more")).expect("is removed");
+    is_refused();
+    fs_err::remove_dir_all(code.join("data")).expect("is removed");
     write_files(share.path(), &[("limit", "25\n")]);
-    assert_eq!(train(), (true, false));
+    assert!(trains());
     user.cli(&["run", "--from", "eval"]).exits(0);
 }
 

@@ -39,9 +39,7 @@ impl IncludeFilter {
         };
         let track = |text: &String| -> Result<TrackedPattern, String> {
             let alone = compile(std::slice::from_ref(text))?;
-            // A list of unwanted formats is a precaution, and need not match.
-            let has_matched = AtomicBool::new(text.starts_with("!*.{"));
-            Ok(TrackedPattern { text: text.clone(), alone, has_matched })
+            Ok(TrackedPattern { text: text.clone(), alone, has_matched: AtomicBool::new(false) })
         };
 
         Ok(Self {

@@ -28,6 +28,8 @@ pub struct Parsed {
     /// requests), each with the location of its first mention. The caller must check that they
     /// exist.
     pub files: BTreeMap<String, Label>,
+    /// The dataset's name and the path of each `local:`. Only the CLI acts on them, so no run stores them.
+    pub local_copies: BTreeSet<(String, String)>,
 }
 
 /// Parses and validates `source`. Diagnostics refer to it as `file_name`.
@@ -106,6 +108,7 @@ fn parse_verbatim(
 
     let has_errors = cx.has_errors();
     let files = std::mem::take(&mut cx.required_files);
+    let local_copies = std::mem::take(&mut cx.local_copies);
     let diagnostics = cx.finish();
     let verdict_warnings = warnings_within(&spans, &diagnostics);
     let (silenced_warnings, diagnostics) =
@@ -117,6 +120,7 @@ fn parse_verbatim(
             silenced_warnings,
             verdict_warnings,
             files,
+            local_copies,
         }),
         _ => Err(diagnostics),
     }

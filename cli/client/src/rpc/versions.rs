@@ -73,6 +73,22 @@ impl Client {
         Ok((published, listing.excluded.clone()))
     }
 
+    /// Returns the root that a version of `listing`, the data at the canonical `path`, would have.
+    pub async fn measure_version(
+        &self,
+        listing: FileListing,
+        path: &Path,
+        paths: &CliPaths,
+        progress: &Progress,
+    ) -> Result<String> {
+        let (bar, uploader) =
+            self.uploader_with_bar("reading", STAT_CACHE_KIND, path, "", paths, progress)?;
+        let measured = Box::pin(uploader.measure(Arc::new(listing))).await;
+        bar.finish();
+        let failure = format!("failed to read `{}`", path.display());
+        Ok(measured.map_err(|error| data_transfer_error(error, &failure))?.root.to_string())
+    }
+
     /// Uploads the structure of a tree whose files the store already has.
     pub async fn upload_tree_nodes(&self, tree: &runyard_blobs::tree::BuiltTree) -> Result<()> {
         let uploader = runyard_blobs::Uploader::new(self.remote_store()?);

@@ -11,7 +11,6 @@ mod server;
 mod test_data;
 #[cfg(test)]
 mod tests;
-mod unpacked;
 
 use std::collections::BTreeSet;
 

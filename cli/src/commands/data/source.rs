@@ -24,7 +24,8 @@ use super::previous_download::IncrementalDownload;
 use super::remote::{fetch_remote_files, remote_client, remote_error, temporary_dir};
 
 /// The state of other tools, which is not data and may hold credentials.
-const DEFAULT_EXCLUDES: [&str; 4] = [".git", ".dvc/", ".runyard/", "/.cache/huggingface/"];
+pub(crate) const DEFAULT_EXCLUDES: [&str; 4] =
+    [".git", ".dvc/", ".runyard/", "/.cache/huggingface/"];
 const UPLOADS_MAX: u32 = 3;
 
 /// The flags that select the files of a new version.

@@ -5,7 +5,7 @@ mod diagnostics;
 mod imports;
 mod referenced_files;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use runyard_client::{CommandContext, files};
@@ -32,14 +32,15 @@ pub(crate) struct PipelineFile {
     pub(crate) warnings: Vec<Diagnostic>,
     /// The user's ad hoc command, if the text was generated for one.
     pub(crate) adhoc: Option<Box<runyard_init::AdhocSubmission>>,
+    pub(crate) local_copies: BTreeSet<(String, String)>,
     /// The files that the pipeline references, each with the source location of its reference.
     files: BTreeMap<String, Label>,
 }
 
 impl PipelineFile {
     fn new(path: PathBuf, text: String, parsed: Parsed) -> Self {
-        let Parsed { pipeline, warnings, files, .. } = parsed;
-        Self { path, text, pipeline, warnings, adhoc: None, files }
+        let Parsed { pipeline, warnings, files, local_copies, .. } = parsed;
+        Self { path, text, pipeline, warnings, adhoc: None, local_copies, files }
     }
 
     /// Parses the file again if some of `params`, each `NAME=VALUE`, choose a version or resources,

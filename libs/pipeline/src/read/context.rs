@@ -1,7 +1,7 @@
 //! The state shared by all readers: checks map keys against their expected shape and collects
 //! diagnostics.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use runyard_types::IdError;
@@ -47,6 +47,7 @@ pub(crate) struct ReadContext<'a> {
     last_index: Option<usize>,
     /// The local files that the pipeline refers to, each with the location of its first mention.
     pub(crate) required_files: BTreeMap<String, Label>,
+    pub(crate) local_copies: BTreeSet<(String, String)>,
     pub(crate) choices: ParamChoices,
     pub(crate) ignored_warnings: IgnoredWarnings,
 }
@@ -105,6 +106,7 @@ impl<'a> ReadContext<'a> {
             diagnostics: Vec::new(),
             last_index: None,
             required_files: BTreeMap::new(),
+            local_copies: BTreeSet::new(),
             choices: ParamChoices::default(),
             ignored_warnings: IgnoredWarnings::default(),
         }

@@ -118,12 +118,19 @@ fn read_input(
     for (key, is_allowed, allowed_sources) in [
         ("include", has_files, "`dataset://`, `model://`, `s3://` and `hf://`"),
         ("checks", is_dataset_or_remote, "`dataset://`, `s3://`, `https://` and `hf://`"),
+        ("local", matches!(source, Source::Dataset(_)), "`dataset://`"),
         ("sha256", is_url, "`https://` and `http://`"),
     ] {
         if !is_allowed && let Some(entry) = fields.entry(key) {
             let message = format!("`{key}` is only allowed with {allowed_sources}");
             cx.error(Code::KeyOutOfPlace, &entry.key_span, message);
         }
+    }
+
+    if let Some(path) = fields.get("local").and_then(|node| cx.workspace_path(node, "`local`"))
+        && let Source::Dataset(dataset) = &source
+    {
+        cx.local_copies.insert((dataset.name.to_string(), path));
     }
 
     Some(Input {

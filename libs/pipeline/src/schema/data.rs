@@ -44,6 +44,9 @@ schema_maps! {
         /// Where to place the input, relative to the working directory. Default: `inputs/NAME`, or
         /// the host path for a mount.
         at: Option<String>,
+        /// Your copy of a `dataset://`, relative to the pipeline file. While it has changes that the
+        /// latest version lacks, `runyard run` refuses to read that version. It need not exist.
+        local: Option<String>,
         /// Whether a mount's cache key uses file contents instead of file sizes and modification
         /// times. Only for `mount:`. Default: false.
         digest: Option<bool>,

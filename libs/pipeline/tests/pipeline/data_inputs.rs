@@ -54,6 +54,7 @@ fn invalid_data_inputs_are_explained() {
         ("'hf://../name'".to_owned(), "a repository's name"),
         ("'hf://org/name@../x'".to_owned(), "the revision must be"),
         ("{ from: 'file:a', include: a }".to_owned(), "`include` is only allowed"),
+        ("{ from: 'file:a', local: a }".to_owned(), "`local` is only allowed"),
         ("{ from: 'dataset://d', include: ../a }".to_owned(), "RY0115"),
         ("{ from: 'model://m@1', checks: { min-rows: 1 } }".to_owned(), "`checks` is only allowed"),
         (checks("{ files: a.csv }"), "no condition"),

@@ -6,7 +6,7 @@ use runyard_pipeline::variable_suffix;
 use serde_json::{Map, Value, json};
 
 use super::super::yaml;
-use super::paths::{file_name, prefixes};
+use super::paths::{escape, file_name, prefixes};
 use crate::job::Job;
 use crate::observed::ObservedRun;
 use crate::paths::{is_within, normalize};
@@ -29,8 +29,9 @@ pub(super) fn declare(
     let mut inputs = stage.get("inputs").and_then(Value::as_object).cloned().unwrap_or_default();
     let mut taken = BTreeSet::from_iter(inputs.keys().map(|name| variable_suffix(name)));
     for source in inputs.values_mut() {
-        if let Some(name) = uploaded_path(source).and_then(|path| options.datasets.get(&path)) {
-            *source = json!(format!("dataset://{name}"));
+        let dataset = uploaded_path(source).and_then(|path| options.datasets.get_key_value(&path));
+        if let Some((path, name)) = dataset {
+            *source = json!({ "from": format!("dataset://{name}"), "local": path });
         }
     }
 
@@ -39,7 +40,7 @@ pub(super) fn declare(
         let mut files = run.code_files.iter().filter(|file| is_within(file, path));
         let is_opened = |file: &str| run.reads.files.as_ref().is_some_and(|it| it.contains(file));
         if files.any(|file| !tests.contains(&path.as_str()) || is_opened(file)) {
-            let input = json!({ "from": format!("dataset://{name}"), "at": path });
+            let input = json!({ "from": format!("dataset://{name}"), "at": path, "local": path });
             inputs.insert(yaml::unique_name_from_path(path, &mut taken), input);
         }
     }
@@ -68,13 +69,14 @@ pub(super) fn mounts(run: &ObservedRun) -> impl Iterator<Item = &str> {
 
 /// Returns an input for each Hub model that the run loaded, with a name that is not `taken`.
 pub(super) fn hub_models(run: &ObservedRun, taken: &mut BTreeSet<String>) -> Map<String, Value> {
-    let unused = WEIGHT_EXTENSIONS.into_iter().filter(|it| !run.reads.hub_extensions.contains(*it));
-    let unused = Vec::from_iter(unused);
+    let loaded = &run.reads.hub_extensions;
+    // All weights are excluded first, because the run does not show which other formats exist.
+    let weights = format!("!*.{{{}}}", WEIGHT_EXTENSIONS.join(","));
+    let used = format!("*.{{{}}}", Vec::from_iter(loaded.iter().map(|it| escape(it))).join(","));
     let inputs = run.reads.hub_models.iter().map(|(repository, commit)| {
         let mut input = json!(format!("hf://{repository}@{commit}"));
-        if (1..WEIGHT_EXTENSIONS.len()).contains(&unused.len()) {
-            let pattern = format!("!*.{{{}}}", unused.join(","));
-            input = json!({ "from": input, "include": [pattern] });
+        if WEIGHT_EXTENSIONS.iter().any(|it| loaded.contains(*it)) {
+            input = json!({ "from": input, "include": ["*", weights, used] });
         }
         (yaml::unique_name_from_path(repository, taken), input)
     });

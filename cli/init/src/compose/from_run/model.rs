@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_pipeline::output_path::{OutputMatcher, clears_matches, is_pattern, literal_dir};
 
-use super::paths::{file_name, is_model_file, summarize};
+use super::paths::{file_name, is_model_file, prefixes, summarize};
 use crate::error::InitError;
 use crate::observed::ObservedRun;
 use crate::paths::{folder_of, is_within};
@@ -22,6 +22,26 @@ pub(super) enum ModelSource {
     Path(String),
     /// The name under which the run logged it to MLflow.
     Logged(String),
+}
+
+/// Returns the written files in the models' folders, or all if the run shows no model. The stage keeps the
+/// others, such as data that it unpacks, without an output. `named` has the values of `--model`.
+pub(super) fn files_for_outputs(run: &ObservedRun, named: &[String]) -> Vec<String> {
+    let named = Vec::from_iter(named.iter().map(|path| OutputMatcher::new(path)));
+    let is_model = |file: &&String| is_model_file(file) || named.iter().any(|it| it.covers(file));
+    let models = run.written_files.iter().filter(is_model);
+    let folders = BTreeSet::from_iter(models.map(|file| folder_of(file)));
+
+    let mut files = run.written_files.clone();
+    if !folders.is_empty() || !run.logged_models.is_empty() {
+        // An output also changes the stage: it hides the snapshot's old file, and keeps MLflow local.
+        files.retain(|file| {
+            prefixes(folder_of(file)).any(|it| folders.contains(it))
+                || run.code_files.contains(file)
+                || file.split('/').any(|name| matches!(name, MLFLOW_STORE | "mlflow.db"))
+        });
+    }
+    files
 }
 
 /// Joins the parts of each model in `paths`, and returns the model to judge. `declared` has the name

@@ -9,16 +9,14 @@ use runyard_text::numbered_checkpoint;
 use serde_json::{Map, Value, json};
 
 use super::super::yaml;
+use super::checkpoints;
 use super::model::{self, ModelSource};
-use super::paths::{self, prefixes, summarize};
-use super::{checkpoints, unpacked};
+use super::paths::{self, summarize};
 use crate::error::InitError;
 use crate::job::Job;
 use crate::observed::ObservedRun;
 use crate::paths::is_within;
 use crate::release_options::ReleaseOptions;
-
-const WITH_FOLDER: &str = "with-folder";
 
 pub(super) struct DeclaredOutputs {
     pub(super) outputs: Map<String, Value>,
@@ -55,13 +53,10 @@ pub(super) fn declare(
         let names = summarize(&Vec::from_iter(checkpoints.iter().copied()));
         job.notes.push(format!("numbered checkpoints are not kept: {names}"));
     }
-    let data = unpacked::paths(run, &named);
     let (observed, mut run) = (run, run.clone());
-    run.written_files.retain(|file| {
-        let is_data =
-            prefixes(file).any(|it| data.contains(it)) && !observed.code_files.contains(file);
-        !is_data && numbered_checkpoint(file).is_none_or(|it| !checkpoints.contains(it))
-    });
+    run.written_files
+        .retain(|it| numbered_checkpoint(it).is_none_or(|it| !checkpoints.contains(it)));
+    run.written_files = model::files_for_outputs(&run, &named);
     let run = &run;
 
     let confirmed = confirmed_outputs(run, job);
@@ -90,15 +85,7 @@ pub(super) fn declare(
     let mut taken = BTreeSet::from_iter(taken.map(variable_suffix));
     let mut add = |name: &str, mut output: Value| {
         let path = output.as_str().or(output["path"].as_str()).unwrap_or_default().to_owned();
-        let mut excluded = checkpoints::exclusions(&path, &checkpoints);
-        if name == "model" && output.get(WITH_FOLDER).is_some() {
-            let dir = model::directory(run, &path);
-            let files =
-                observed.written_files.iter().filter(|it| path_in_folder(&dir, it).is_some());
-            let found = files.filter_map(|file| prefixes(file).find(|it| data.contains(it)));
-            let inner = found.filter_map(|it| path_in_folder(&dir, it));
-            excluded.extend(inner.map(|it| format!("/{}", paths::escape(it))));
-        }
+        let excluded = checkpoints::exclusions(&path, &checkpoints);
         if !excluded.is_empty() {
             output = if output.is_object() { output } else { json!({ "path": path }) };
             output["exclude"] = json!(excluded);
@@ -118,7 +105,7 @@ pub(super) fn declare(
             let (dir, mut keys) = (model::directory(run, path), json!({ "path": path }));
             // Files that `--model` names are all of the model.
             if model::shares_folder(run, path) && (named.is_empty() || named.contains(&dir)) {
-                keys[WITH_FOLDER] = json!(true);
+                keys["with-folder"] = json!(true);
             }
             ModelOutput { output: name.unwrap_or_else(|| add("model", keys)), dir: Some(dir) }
         }

@@ -209,11 +209,7 @@ pub(super) fn restore_directories(
 pub(super) fn is_model_file(path: &str) -> bool {
     let is_model = |it| MODEL_EXTENSIONS.contains(&it) || RARE_MODEL_EXTENSIONS.contains(&it);
     file_name(path).split('.').skip(1).any(is_model)
-        && !folder_of(path).split('/').any(is_data_folder)
-}
-
-pub(super) fn is_data_folder(name: &str) -> bool {
-    matches!(name, "data" | "dataset" | "datasets")
+        && !folder_of(path).split('/').any(|it| matches!(it, "data" | "dataset" | "datasets"))
 }
 
 /// Replaces the characters that are special in an output's path by `?`, which matches them.

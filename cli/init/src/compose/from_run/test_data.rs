@@ -89,7 +89,9 @@ impl TestParts {
                 count => format!("test{}", count + 1),
             };
             let [source, place] = [&source, path].map(|it| yaml::string(it));
-            parts.inputs.push((name, format!("{{ from: {source}, at: {place} }}")));
+            let is_dataset = output.is_none() && options.datasets.contains_key(path);
+            let local = if is_dataset { format!(", local: {place}") } else { String::new() };
+            parts.inputs.push((name, format!("{{ from: {source}, at: {place}{local} }}")));
         }
         parts
     }

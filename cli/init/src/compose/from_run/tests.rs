@@ -109,12 +109,14 @@ fn outputs_cover_the_next_runs_files_and_no_code() {
         ("a/m.pkl a/s.pkl", "a/m.pkl a/s.pkl", "model: { path: a, type: model }", 0),
         (
             "m/net.py m/words.txt",
-            "m/w.pt m/tokens/a.json m/data/1.png",
-            "model: { path: \"m/{tokens,w.pt}*\", exclude: [\"/data\"], type: model, with-folder: true }",
+            "m/w.pt m/tokens/a.json",
+            "model: { path: \"m/{tokens,w.pt}*\", type: model, with-folder: true }",
             0,
         ),
         ("img.tgz", "flowers/1.jpg unz/a.csv out/m.pt", "model: { path: out, type: model }", 0),
         ("raw/pets.zip", "raw/pets/1.png out/m.pt", "model: { path: out, type: model }", 0),
+        ("", "downloaded/1.png loss.png out/m.pt", "model: { path: out, type: model }", 0),
+        ("", "mlruns/0/a out/m.pt", "mlruns: mlruns|model: { path: out, type: model }", 0),
         ("", "m/a.pkl m/data/b.pth", "model: { path: m, type: model }", 0),
         (
             "",
@@ -228,8 +230,8 @@ fn named_model_is_exactly_that_path_and_other_checkpoints_are_no_outputs() {
         ("", trainer, "m", "model=m"),
         ("", "m/a.pt m/log.txt", "m/a.pt", "log=m/log.txt model=m/a.pt"),
         ("m/net.py", "m/a.pt", "m", "model=m/a.pt"),
-        ("", hydra, "o/2026-01-04/12-00-00/ckpt", "model=o/*/*/ckpt train=o/*/*/train.log"),
-        ("", hydra, "o/*/*/ckpt/last.ckpt", "model=o/*/*/ckpt/last.ckpt train=o/*/*/train.log"),
+        ("", hydra, "o/2026-01-04/12-00-00/ckpt", "model=o/*/*/ckpt"),
+        ("", hydra, "o/*/*/ckpt/last.ckpt", "model=o/*/*/ckpt/last.ckpt"),
     ] {
         let options = ReleaseOptions { model_paths: strings(flag), ..ReleaseOptions::default() };
         let (pipeline, _) =

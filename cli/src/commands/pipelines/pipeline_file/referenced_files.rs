@@ -117,6 +117,7 @@ mod tests {
             text: TEXT.into(),
             pipeline: parsed.pipeline,
             warnings: parsed.warnings,
+            local_copies: parsed.local_copies,
             files: parsed.files,
         }
     }

@@ -98,10 +98,6 @@ pub(crate) async fn work_tree_paths(root: &Path) -> Option<Vec<String>> {
     Some(git(root, &list).await.ok()?.split_terminator('\0').map(str::to_owned).collect())
 }
 
-pub(super) async fn is_ignored(folder: &Path, path: &str) -> bool {
-    git(folder, &["check-ignore", "--", path]).await.is_ok()
-}
-
 /// Returns git's output. It is empty if a query with `-q` finds nothing.
 async fn git(folder: &Path, arguments: &[&str]) -> Result<String, NoGitState> {
     let child = Command::new("git")

@@ -21,10 +21,10 @@ pub(crate) async fn prepare_submission(
     file: &PipelineFile,
     source: &RunSourceArgs,
 ) -> Result<v1::SubmitRequest> {
-    let (mut request, input_paths) = build_request_without_files(client, env, file, source).await?;
+    let (mut request, input_paths) =
+        build_request_without_files(client, env, progress, file, source).await?;
     let folder = file.folder();
     quota_check::check(client, env, progress, &folder, &input_paths).await?;
-    Box::pin(changed_datasets::warn(client, env, progress, file)).await;
 
     let snapshot = client.upload_code_snapshot(&folder, &env.paths, progress).await?;
     let mut sent_bytes = snapshot.sent_bytes;
@@ -60,7 +60,8 @@ pub(crate) async fn prepare_plan(
     file: &PipelineFile,
     source: &RunSourceArgs,
 ) -> Result<(v1::SubmitRequest, UploadEstimate)> {
-    let (mut request, input_paths) = build_request_without_files(client, env, file, source).await?;
+    let (mut request, input_paths) =
+        build_request_without_files(client, env, progress, file, source).await?;
     let folder = file.folder();
     let code = client.measure_code(&folder, &env.paths, progress).await?;
 
@@ -101,6 +102,7 @@ pub(crate) async fn prepare_plan(
 async fn build_request_without_files(
     client: &Client,
     env: &CommandContext,
+    progress: &Progress,
     file: &PipelineFile,
     source: &RunSourceArgs,
 ) -> Result<(v1::SubmitRequest, BTreeSet<String>)> {
@@ -122,6 +124,7 @@ async fn build_request_without_files(
     let mut warnings = snapshot_warnings(file, &only_stages).map_err(CliError::usage)?;
     file_warnings::check_inputs(file, &stages_with_inputs, &input_paths)
         .map_err(CliError::usage)?;
+    Box::pin(changed_datasets::check(client, env, progress, file, &stages_with_inputs)).await?;
     let git = match git::state(&folder).await {
         Ok(git) => git,
         Err(reason) => {

@@ -232,7 +232,7 @@ fn test_data_outside_the_snapshot_is_an_input() {
 }
 
 #[test]
-fn folders_that_the_training_wrote_are_outputs_and_a_dataset_is_an_input() {
+fn test_folders_that_the_training_wrote_are_outputs_and_a_dataset_is_an_input() {
     let run = observed("", "m.pt d/train/1.png d/val/1.png d/masks/1.png");
     let mut options = options(Some(SERVER), "d/val", "m.pt");
     options.scoring.metric = GateMetric::parse("dice", Some(Goal::Max), &[].into()).expect("fits");
@@ -240,15 +240,10 @@ fn folders_that_the_training_wrote_are_outputs_and_a_dataset_is_an_input() {
     data.examples.layout = ExampleLayout::Files { label_folder: Some("d/masks".into()) };
     data.paths.push("d/masks".into());
     let text = release(&run, &options).expect("fits").0.text;
-    for line in [
-        "test: d/val",
-        "train: d/train",
-        "at: d/masks }",
-        "label-folder: d/masks",
-        "dice: { min: 0.8",
-    ] {
+    for line in ["test: d/val", "at: d/masks }", "label-folder: d/masks", "dice: { min: 0.8"] {
         assert!(text.contains(line), "{line}: {text}");
     }
+    assert!(!text.contains("d/train"), "{text}");
 
     let dataset = Some("dataset://pets".into());
     options.test_data =
@@ -296,6 +291,10 @@ fn host_data_and_hub_models_become_inputs() {
     let mut files = vec!["spiece.model", "1/model.safetensors", "tf_model.h5", "onnx/model.onnx"];
     files.retain(|file| runyard_pipeline::include_matches(&input.include, file));
     assert_eq!(files, ["spiece.model", "1/model.safetensors"]);
+
+    let filter = runyard_pipeline::IncludeFilter::new(&input.include).expect("is valid");
+    assert!(filter.matches("model.safetensors"));
+    assert_eq!(filter.require_matches(input, "a repository with one format"), Ok(None));
 }
 
 #[test]
@@ -312,8 +311,8 @@ fn datasets_of_ignored_data_keep_the_triggers_on() {
     let text = text(&options);
     for line in [
         "\ntriggers:",
-        "inputs: { train: { from: \"dataset://net-data-train\", at: data/train } }",
-        "test: { from: \"dataset://net-data-val\", at: data/val }",
+        "inputs: { train: { from: \"dataset://net-data-train\", at: data/train, local: data/train } }",
+        "test: { from: \"dataset://net-data-val\", at: data/val, local: data/val }",
     ] {
         assert!(text.contains(line), "{line}: {text}");
     }
