@@ -261,6 +261,43 @@ fn rot(folder: &Path, bytes: &[u8]) -> usize {
     rotten
 }
 
+/// Only the first worker saves. The second one writes an output, and fails when it is released.
+const ONE_WORKER_SAVES: &str = r#"version: 3
+name: rows
+stages:
+  train:
+    nodes: 2
+    retry: { max: 1, on: failure, backoff: 100ms }
+    checkpoint: ckpt
+    inputs: { hold: { from: "mount:HOLD", at: hold } }
+    outputs: { rows: out }
+    run: |
+      if [ -e ckpt/step-1 ]; then echo "resumed with $(cat out/*)"; exit; fi
+      mkdir out && echo "rows of $NODE_RANK" > "out/$NODE_RANK"
+      if [ "$NODE_RANK" = 0 ]; then
+        mkdir ckpt/.new && echo state > ckpt/.new/state.bin && mv ckpt/.new ckpt/step-1
+      fi
+      until [ "$NODE_RANK" = 1 ] && [ -e hold/go ]; do sleep 0.1; done
+      exit 1
+"#;
+
+#[test]
+fn gang_worker_that_saves_no_checkpoint_resumes_with_its_outputs() {
+    let cluster = Cluster::builder(BINARY).start();
+    let (folder, hold) = (cluster.folder("rows"), cluster.hold());
+    write_files(&folder, &[("runyard.yaml", &hold.named_in(ONE_WORKER_SAVES))]);
+    let run = begin(&cluster, &folder);
+    wait_saved(&cluster, &run, 1, "step-1");
+    hold.release();
+    let over = cluster.wait_over(&run, OVER);
+    assert_eq!(over["state"], "succeeded", "{over}");
+
+    let said = log(&cluster, &run);
+    for rank in 0..2 {
+        assert!(said.contains(&format!("resumed with rows of {rank}")), "{said}");
+    }
+}
+
 #[test]
 fn f43_gang_resumes_from_a_step_that_all_workers_saved() {
     let cluster = Cluster::builder(BINARY).start();

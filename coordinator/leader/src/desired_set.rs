@@ -364,6 +364,10 @@ fn checkpoints(
         ..Default::default()
     };
 
+    let saved = attempt.checkpoints.iter().flat_map(|progress| &progress.saved);
+    let waiting = saved.filter(|it| !it.is_complete && !it.parts.contains_key(&key.rank));
+    message.outputs_due_ms = waiting.map(|it| it.saved_at.0).max().unwrap_or(0);
+
     let worker = attempt.workers.get(key.rank as usize);
     let has_started = worker.is_some_and(|worker| worker.phase >= WorkerPhase::Running);
     let resume_from =

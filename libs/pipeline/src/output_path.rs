@@ -4,7 +4,7 @@
 //! stage ends, so an output such as `runs/[v2]` keeps its meaning. A pattern has the
 //! [`Plain`](PatternDialect::Plain) dialect, and a directory that matches selects everything in it.
 
-use runyard_text::numbered_checkpoint;
+use runyard_text::{looks_like_credentials, numbered_checkpoint};
 
 use crate::patterns::{PathPatterns, PatternDialect, check_glob_syntax};
 
@@ -44,7 +44,8 @@ pub fn path_in_folder<'a>(folder: &str, file: &'a str) -> Option<&'a str> {
         _ => file.strip_prefix(folder)?.strip_prefix('/')?,
     };
     let is_hidden = inner.split('/').any(|name| name.starts_with('.'));
-    (!is_hidden && numbered_checkpoint(inner).is_none()).then_some(inner)
+    (!is_hidden && !looks_like_credentials(inner) && numbered_checkpoint(inner).is_none())
+        .then_some(inner)
 }
 
 /// The paths that an output's `path` can stand for, in either reading.

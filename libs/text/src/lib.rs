@@ -3,6 +3,7 @@
 //! Invariant: this crate does no I/O and depends on no other crate of Runyard.
 
 mod checkpoint_names;
+mod credential_names;
 mod decode;
 mod globs;
 mod markdown;
@@ -12,6 +13,7 @@ mod sanitise;
 mod shell;
 
 pub use checkpoint_names::numbered_checkpoint;
+pub use credential_names::looks_like_credentials;
 pub use decode::{InvalidText, decode_text};
 pub use globs::numbered_name_globs;
 pub use markdown::{

@@ -28,9 +28,12 @@ pub(super) fn list(spec: &WorkerSpec, work: &Path) -> Vec<RelPath> {
         let Ok(filter) = ExcludeFilter::new(&output.exclude) else { continue };
         if let Some(folder) = taken_folder(&root, output) {
             walk(&root, &folder, ENTRIES_MAX, |visited| {
+                // The slash keeps the rules for the names of files from matching a directory.
+                let path = format!("{}{}", visited.path, if visited.is_dir { "/" } else { "" });
                 let is_wanted = !is_restored(&visited.path)
-                    && path_in_folder(folder.as_str(), visited.path.as_str())
-                        .is_some_and(|name| !filter.excludes(name, visited.is_dir));
+                    && path_in_folder(folder.as_str(), &path).is_some_and(|name| {
+                        !filter.excludes(name.trim_end_matches('/'), visited.is_dir)
+                    });
                 files.extend((is_wanted && !visited.is_dir).then(|| visited.path.clone()));
                 is_wanted
             });

@@ -36,8 +36,7 @@ use crate::checkpoints;
 use crate::state_dir::AgentPaths;
 use crate::worker_layout;
 
-/// The most that a worker keeps of W&B's offline runs, of TensorBoard's files, and of the undeclared
-/// files beside a model.
+/// The most that a worker keeps of W&B's offline runs, and of TensorBoard's files.
 const SIDE_FILES_BYTES_MAX: u64 = 2_000_000_000;
 /// The entries that a search for W&B's runs visits without a blocking thread.
 const QUICK_SEARCH_ENTRIES_MAX: usize = 64;
@@ -200,7 +199,10 @@ fn list_sources(
 
 fn own_limit(kind: SourceKind, spec: &WorkerSpec, plan: &KeepPlan) -> Option<ByteLimit> {
     let (bytes, subject) = match kind {
-        SourceKind::Undeclared if plan.has_model => (SIDE_FILES_BYTES_MAX, "files beside a model"),
+        SourceKind::Undeclared if !plan.undeclared_limit_name.is_empty() => {
+            let name = plan.undeclared_limit_name.clone();
+            return Some(ByteLimit { bytes: plan.undeclared_bytes_max, name });
+        }
         SourceKind::Partial | SourceKind::Undeclared => return None,
         SourceKind::Changes => (spec.shell_host.as_ref()?.changes_bytes_max, "a shell's changes"),
         SourceKind::Wandb => (SIDE_FILES_BYTES_MAX, "W&B's runs"),

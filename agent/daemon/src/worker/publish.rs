@@ -100,8 +100,10 @@ pub(crate) async fn publish(
     let is_cancelled = was_stop_requested
         && worker.checkpoint_grace_ms() == 0
         && checkpoints::requested_save_reason(&worker.folder(&ctx.paths)).is_none();
+    // The first worker's last checkpoint may wait for this worker's outputs.
+    let status = ctx.outbox.get(&worker.key).and_then(|report| report.checkpoint_status);
     let mut checkpoint_warning = None;
-    if !is_cancelled {
+    if !is_cancelled || status.is_some_and(|status| status.outputs.is_some()) {
         let checkpoint_ctx = ctx.checkpoint_context(worker);
         checkpoints::save_checkpoints(&checkpoint_ctx).await;
         checkpoint_warning = checkpoints::final_warning(&checkpoint_ctx).await;

@@ -68,9 +68,10 @@ pub(super) fn ingest_checkpoints(
         }
     });
     let needs_all = state.restores_own_shards(&key.attempt.task);
-    let parts =
-        gang_parts::newest_checkpoint(&reports.collect::<Vec<_>>(), needs_all).unwrap_or_default();
-    parts.iter().zip(0..).all(|(part, rank)| {
+    let reports = Vec::from_iter(reports);
+    let parts = gang_parts::newest_checkpoint(&reports, needs_all).unwrap_or_default();
+    let waiting = gang_parts::waiting_for_outputs(&reports, needs_all).map(|part| (part, 0));
+    parts.iter().zip(0..).chain(waiting).all(|(part, rank)| {
         record_new_checkpoints(
             ctx,
             state,

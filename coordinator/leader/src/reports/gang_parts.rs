@@ -5,8 +5,8 @@
 
 use runyard_proto::agent::{SavedCheckpoint, WorkerReport};
 
-/// A worker that has written nothing this long after the first worker's first save takes no part
-/// in checkpoints, in ms.
+/// A worker that has written nothing this long after the first worker's first save adds only its
+/// outputs to checkpoints, in ms.
 const UNWRITTEN_MS: u64 = 10_000;
 /// How long the first worker may go on saving without the others before the user is warned, in ms.
 const UNPAIRED_WARNING_MS: u64 = 60_000;
@@ -31,8 +31,30 @@ pub(super) fn newest_checkpoint(
     })
 }
 
+/// Returns the first worker's newest part, if it lacks the outputs of a worker that writes no
+/// checkpoints. Once it is recorded, that worker's desired set asks for them.
+pub(super) fn waiting_for_outputs(
+    reports: &[WorkerReport],
+    needs_all: bool,
+) -> Option<&SavedCheckpoint> {
+    let (first_worker, others) = reports.split_first()?;
+    let newest = first_worker.checkpoints.last().filter(|_| !needs_all)?;
+    let is_awaited = |worker: &WorkerReport| {
+        writes_nothing(first_worker, worker)
+            && matching_part(first_worker, newest, worker, needs_all).is_none()
+    };
+    others.iter().any(is_awaited).then_some(newest)
+}
+
+fn writes_nothing(first_worker: &WorkerReport, worker: &WorkerReport) -> bool {
+    // A time by which the worker had written nothing, or 0 once it has.
+    let until_ms = worker.checkpoint_status.as_ref().map_or(0, |it| it.unwritten_until_ms);
+    let first_save = first_worker.checkpoints.first();
+    first_save.is_some_and(|save| until_ms >= save.saved_ms.saturating_add(UNWRITTEN_MS))
+}
+
 /// Returns the part of `worker` that belongs with the first worker's `first_part`. For a worker that
-/// writes no checkpoints, that is `first_part` itself.
+/// writes no checkpoints and has no outputs, that is `first_part` itself.
 fn matching_part<'a>(
     first_worker: &WorkerReport,
     first_part: &'a SavedCheckpoint,
@@ -44,12 +66,9 @@ fn matching_part<'a>(
     }
 
     let status = worker.checkpoint_status.as_ref()?;
-    // `unwritten_until_ms` is a time by which the worker had written nothing, or 0 once it has.
-    if !needs_all
-        && status.unwritten_until_ms
-            >= first_worker.checkpoints.first()?.saved_ms.saturating_add(UNWRITTEN_MS)
-    {
-        return Some(first_part);
+    if !needs_all && writes_nothing(first_worker, worker) {
+        let part = status.outputs.as_ref().unwrap_or(first_part);
+        return (part.saved_ms >= first_part.saved_ms).then_some(part);
     }
 
     // Saves that reuse a name are paired by time, if they cannot belong to neighbouring saves.
@@ -121,6 +140,28 @@ mod tests {
         assert_eq!(roots(&first, report(&[], 5_000, 0)), [""; 0], "it may be about to write");
         assert_eq!(roots(&first, report(&[], 11_000, 0)), ["tree 12000", "tree 12000"]);
         assert_eq!(newest_checkpoint(&[first, report(&[], 11_000, 0)], /* needs_all */ true), None);
+    }
+
+    #[test]
+    fn checkpoint_waits_for_the_outputs_of_a_worker_that_writes_none() {
+        let first = report(&[("a", 1_000), ("b", 12_000)], 0, 0);
+        let second = |unwritten_until_ms, saved_ms| {
+            let mut second = report(&[], unwritten_until_ms, 0);
+            let outputs =
+                SavedCheckpoint { root: "outputs".into(), saved_ms, ..Default::default() };
+            second.checkpoint_status.as_mut().expect("a status").outputs = Some(outputs);
+            second
+        };
+        let waiting = |second: WorkerReport| {
+            waiting_for_outputs(&[first.clone(), second], false).map(|part| part.saved_ms)
+        };
+
+        assert_eq!(waiting(second(5_000, 0)), None, "it may be about to write");
+        assert_eq!(roots(&first, second(11_000, 0)), [""; 0]);
+        assert_eq!(roots(&first, second(11_000, 1_000)), ["tree 1000", "outputs"]);
+        assert_eq!(waiting(second(11_000, 1_000)), Some(12_000));
+        assert_eq!(roots(&first, second(11_000, u64::MAX)), ["tree 12000", "outputs"]);
+        assert_eq!(waiting(second(11_000, u64::MAX)), None);
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use runyard_blobs::StoreError;
+use runyard_pipeline::StageRole;
 use runyard_proto::agent::{KeepFilesRequest, KeepPlan, Phase, StoredFiles};
 use runyard_proto::unkept_notice::UNDECLARED_FILES;
 use runyard_state::entity::{Attempt, KeptFiles, KeptKind, Liveness, OutputRoot, WorkerPhase};
@@ -18,6 +19,12 @@ use crate::soft_state::LeaderSoftState;
 pub(super) const FORK_BYTES_MAX: u64 = 1_000_000_000;
 /// What a shell keeps even if the storage quota is used up, so that its edits are not lost.
 const SHELL_BYTES_MIN: u64 = 16_000_000;
+/// The most undeclared files that a worker keeps beside a model.
+const BESIDE_MODEL_BYTES_MAX: u64 = 2_000_000_000;
+/// The most that it keeps otherwise. They may be a model, such as 8 billion 16-bit weights.
+const UNDECLARED_BYTES_MAX: u64 = 20_000_000_000;
+/// The undeclared files that it may keep once half of the storage quota is used.
+const UNDECLARED_BYTES_MIN: u64 = 16_000_000;
 
 /// Returns the commands that announce the uploads of an attempt's workers, or only that of
 /// `only_rank`. They must precede the workers' results in the same entry.
@@ -61,14 +68,29 @@ pub fn plan(state: &State, node: &NodeName, key: &WorkerKey, stored_bytes: u64) 
     let is_requeued = attempt.stop.as_ref().is_some_and(|stop| stop.is_requeued);
     let was_stopped_early = task.trial().is_some_and(|trial| trial.stopped_at.is_some());
     let outputs = &task.result.outputs;
-    let (bytes_max, limit_name) =
-        byte_limit(state, key, stored_bytes, has_succeeded && !outputs.is_empty());
     let is_model = |(name, it): (&String, &OutputRoot)| {
         it.bytes > 0 && (it.kind == "model" || name == "model")
     };
+    let has_model = has_succeeded && outputs.iter().any(is_model);
+    // Undeclared files are the result of an ad hoc command, or of a stage that lacks its outputs.
+    // Otherwise they may be scratch files.
+    let stage =
+        task.key.run().and_then(|run| state.run(&task.key.project, run)?.definition_of(task));
+    let may_be_scratch = has_model
+        || stage.is_some_and(|stage| match stage.outputs.is_empty() {
+            true => !matches!(stage.role(), StageRole::AdHoc | StageRole::Shell),
+            false => has_succeeded && outputs.values().any(|it| it.bytes > 0),
+        });
+    let (bytes_max, limit_name) = byte_limit(state, key, stored_bytes, may_be_scratch);
+    let (undeclared_bytes_max, undeclared_limit_name) = match may_be_scratch {
+        true => undeclared_limit(state, key, stored_bytes, has_model),
+        false => (0, String::new()),
+    };
     KeepPlan {
         has_succeeded,
-        has_model: has_succeeded && outputs.iter().any(is_model),
+        has_model,
+        undeclared_bytes_max,
+        undeclared_limit_name,
         keeps_partial: !(has_succeeded || is_requeued || was_stopped_early),
         keeps_checkpoint: state.accepts_late_checkpoint(key) && bytes_max > 0,
         bytes_max,
@@ -78,17 +100,36 @@ pub fn plan(state: &State, node: &NodeName, key: &WorkerKey, stored_bytes: u64) 
     }
 }
 
-/// Returns the most that a worker may keep, and the name of that limit. If it `has_outputs`, its other
+/// Returns the most that a worker may keep of possible scratch files, and the name of that limit. So
+/// that repeated runs do not use up the quota, large files are kept only within its first half.
+fn undeclared_limit(
+    state: &State,
+    key: &WorkerKey,
+    stored_bytes: u64,
+    has_model: bool,
+) -> (u64, String) {
+    let bytes = if has_model { BESIDE_MODEL_BYTES_MAX } else { UNDECLARED_BYTES_MAX };
+    let quota = state.quotas.get(&key.attempt.task.project).and_then(|quota| quota.stored);
+    let share = quota.map(|it| (it.0 / 2).saturating_sub(stored_bytes) / quota_sharers(state, key));
+    match share.filter(|share| *share < bytes) {
+        Some(share) => {
+            (share.max(UNDECLARED_BYTES_MIN), "the first half of the storage quota".into())
+        }
+        None => (bytes, format!("the limit for undeclared files ({})", ByteSize(bytes))),
+    }
+}
+
+/// Returns the most that a worker may keep, and the name of that limit. If they `may_be_scratch`, its
 /// files leave half of the remaining quota to the outputs of later stages.
 fn byte_limit(
     state: &State,
     key: &WorkerKey,
     stored_bytes: u64,
-    has_outputs: bool,
+    may_be_scratch: bool,
 ) -> (u64, String) {
     let task = &key.attempt.task;
     let quota = state.quotas.get(&task.project).and_then(|quota| quota.stored).map(|limit| {
-        let (share, divisor) = if has_outputs { ("half of the rest of ", 2) } else { ("", 1) };
+        let (share, divisor) = if may_be_scratch { ("half of the rest of ", 2) } else { ("", 1) };
         let name = format!("{share}the storage quota of project {} ({limit})", task.project);
         let bytes_left = limit.0.saturating_sub(stored_bytes) / divisor;
         match quota_sharers(state, key) {
@@ -292,8 +333,36 @@ mod tests {
             let step = KeepStep::Announced;
             env.ok(Command::KeepFiles(KeepFiles { node: n1(), worker: worker.clone(), step }));
             end(&mut env, worker, Cause::Failure);
-            assert_eq!(plan(&env.state, &n1(), worker, 200).bytes_max, 400);
+            assert_eq!(plan(&env.state, &n1(), worker, 200).bytes_max, 200);
         }
+    }
+
+    #[test]
+    fn scratch_files_are_limited_and_leave_half_of_the_quota() {
+        let mut env = StateFixture::new();
+        env.node("n1", &[]);
+        env.submit("version: 3\nname: p\nstages: { a: { run: x } }\n");
+        env.queue("p-1/a", Vec::new());
+        let worker = WorkerKey { attempt: env.place("p-1/a", &["n1"]), rank: 0 };
+        let step = KeepStep::Announced;
+        env.ok(Command::KeepFiles(KeepFiles { node: n1(), worker: worker.clone(), step }));
+        env.finish(worker.attempt.clone(), Outcome::Succeeded, 0, Default::default());
+        assert_eq!(plan(&env.state, &n1(), &worker, 0).undeclared_bytes_max, UNDECLARED_BYTES_MAX);
+
+        let stored = Some(ByteSize(10_000_000_000));
+        let quota = runyard_state::entity::Quota { stored, ..Default::default() };
+        let project = ProjectName::default_project();
+        env.ok(Command::SetQuota(SetQuota { project, quota, principal: "ada".into() }));
+        let limit = |stored| plan(&env.state, &n1(), &worker, stored).undeclared_bytes_max;
+        assert_eq!(
+            [4_000_000_000, 6_000_000_000].map(limit),
+            [1_000_000_000, UNDECLARED_BYTES_MIN]
+        );
+
+        // The files of a stage that lacks its output are all that it has.
+        let (mut env, worker) = announced();
+        end(&mut env, &worker, Cause::Failure);
+        assert_eq!(plan(&env.state, &n1(), &worker, 0).undeclared_limit_name, "");
     }
 
     #[test]

@@ -9,6 +9,7 @@ use runyard_pipeline::{PathPatterns, PatternDialect};
 use serde::{Deserialize, Serialize};
 
 use super::manifest::FolderManifest;
+use super::names::{self, FileRole};
 
 /// How a worker restores shards.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -60,6 +61,12 @@ impl ShardRule {
                     manifest.files.remove(path);
                     return false;
                 }
+            } else if names::role(path, false) == FileRole::Log
+                && let Some((own, version)) = own.zip(own.and_then(written_by))
+            {
+                // Each worker continues its own log.
+                *source = own;
+                manifest.files.insert(path.clone(), *version);
             }
 
             if own.and_then(written_by) != manifest.files.get(path) {

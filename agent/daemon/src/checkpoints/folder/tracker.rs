@@ -19,6 +19,8 @@ use super::verdict::{PendingSave, WriterState};
 
 /// How long after a save a link may be without its target before it counts as removed.
 const RELINK_MS: u64 = 5_000;
+/// The step of a part without training state. Scans skip hidden names, so no save has it.
+pub(super) const OUTPUTS_STEP: &str = ".outputs";
 
 /// A worker's position in its gang.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -223,14 +225,36 @@ impl FolderTracker {
                 saved_ms,
             );
             manifest.patterns = patterns;
-            let changed = manifest.files.iter().filter_map(|(path, version)| {
-                let entry = scan.files.get(path)?;
-                (self.saved.files.get(path) != Some(version)).then(|| (path.clone(), entry.role))
-            });
-            let changed = changed.collect();
-            FolderSnapshot { step: self.step_name(name, saved_ms), saved_ms, manifest, changed }
+            self.snapshot(scan, self.step_name(name, saved_ms), saved_ms, manifest)
         });
         plan
+    }
+
+    /// Plans the part of a worker that writes no training state, for the checkpoints up to `due_ms`.
+    pub(super) fn plan_outputs_part(
+        &self,
+        scan: &FolderScan,
+        writer: WriterState,
+        due_ms: u64,
+    ) -> FolderSnapshot {
+        let (saved, none) = (&self.saved, BTreeSet::new());
+        let manifest = snapshot_contents(saved, &self.removed, scan, writer, &none, "", scan.at_ms);
+        self.snapshot(scan, OUTPUTS_STEP.to_owned(), due_ms, manifest)
+    }
+
+    fn snapshot(
+        &self,
+        scan: &FolderScan,
+        step: String,
+        saved_ms: u64,
+        manifest: FolderManifest,
+    ) -> FolderSnapshot {
+        let changed = manifest.files.iter().filter_map(|(path, version)| {
+            let entry = scan.files.get(path)?;
+            (self.saved.files.get(path) != Some(version)).then(|| (path.clone(), entry.role))
+        });
+        let changed = changed.collect();
+        FolderSnapshot { step, saved_ms, manifest, changed }
     }
 
     /// Groups the changed files by step directory, in order. Files outside any come first.

@@ -24,7 +24,7 @@ use super::manifest::FolderManifest;
 use super::outputs::{self, FileVersions, OutputSource};
 use super::scan::{FolderScan, FolderScanner};
 use super::shards::ShardRule;
-use super::tracker::{FolderSnapshot, FolderTracker, GangPosition, IncompleteSave};
+use super::tracker::{FolderSnapshot, FolderTracker, GangPosition, IncompleteSave, OUTPUTS_STEP};
 use super::upload::publish;
 use super::verdict::WriterState;
 use crate::checkpoints::CheckpointContext;
@@ -79,6 +79,8 @@ pub(crate) struct FolderWatcher {
     /// Whether snapshots copy files instead of hard-linking them. Set once the stage has
     /// overwritten a hard-linked file during its upload.
     copy_all: bool,
+    /// The last snapshot with `OUTPUTS_STEP`.
+    outputs_part: SavedCheckpoint,
 }
 
 impl FolderWatcher {
@@ -128,6 +130,7 @@ impl FolderWatcher {
             incomplete: None,
             failure: None,
             copy_all: false,
+            outputs_part: SavedCheckpoint::default(),
         }
     }
 
@@ -164,8 +167,8 @@ impl FolderWatcher {
         self.incomplete = plan.incomplete.map(|save| (save, since_ms));
 
         let is_due = self.failure.as_ref().is_none_or(|(_, retry_ms)| *retry_ms <= scan.at_ms);
-        let snapshot = if is_due || ctx.is_finished() { plan.snapshot } else { None };
-        let Some(snapshot) = snapshot else {
+        let snapshot = plan.snapshot.or_else(|| self.plan_outputs_part(ctx, &scan));
+        let Some(snapshot) = snapshot.filter(|_| is_due || ctx.is_finished()) else {
             self.planned_ms = scan.at_ms;
             self.failure.take_if(|(_, retry_ms)| *retry_ms == 0);
             return false;
@@ -188,6 +191,27 @@ impl FolderWatcher {
                 false
             }
         }
+    }
+
+    fn is_unwritten(&self) -> bool {
+        !self.tracker.has_written_state() && self.index.saved.is_empty()
+    }
+
+    /// Returns whether the worker has outputs, but no saves of its own to take them along.
+    fn saves_only_outputs(&self, ctx: &CheckpointContext) -> bool {
+        self.is_unwritten() && ctx.spec().rank > 0 && !ctx.spec().outputs.is_empty()
+    }
+
+    /// Plans a snapshot if a checkpoint waits for the outputs. The last one serves all later checkpoints.
+    fn plan_outputs_part(
+        &self,
+        ctx: &CheckpointContext,
+        scan: &FolderScan,
+    ) -> Option<FolderSnapshot> {
+        let asked_ms = ctx.spec().checkpoints.as_ref()?.outputs_due_ms;
+        let due_ms = if ctx.is_finished() { u64::MAX } else { asked_ms };
+        (self.saves_only_outputs(ctx) && due_ms > self.outputs_part.saved_ms)
+            .then(|| self.tracker.plan_outputs_part(scan, writer_state(ctx), due_ms))
     }
 
     async fn scan(&mut self, ctx: &Arc<CheckpointContext>) -> Option<FolderScan> {
@@ -271,7 +295,12 @@ impl FolderWatcher {
 
         // The clock may step backwards, but later checkpoints must count as newer.
         let saved_ms = saved_ms.max(self.index.saved.last().map_or(0, |(.., last_ms)| last_ms + 1));
-        self.index.saved.push((step, tree.root, bytes, saved_ms));
+        if step == OUTPUTS_STEP {
+            let root = tree.root.to_string();
+            self.outputs_part = SavedCheckpoint { step, root, bytes, saved_ms };
+        } else {
+            self.index.saved.push((step, tree.root, bytes, saved_ms));
+        }
         let keep = match gang_position(ctx) {
             GangPosition::Alone => {
                 ctx.spec().checkpoints.as_ref().map_or(1, |rule| rule.keep as usize)
@@ -305,7 +334,7 @@ impl FolderWatcher {
 
     fn report_status(&self, ctx: &CheckpointContext) {
         let now_ms = wall_ms();
-        let is_unwritten = !self.tracker.has_written_state() && self.index.saved.is_empty();
+        let is_unwritten = self.is_unwritten();
         let is_overdue = |(_, since_ms): &&(IncompleteSave, u64)| {
             now_ms.saturating_sub(*since_ms) >= INCOMPLETE_WARNING_MS
         };
@@ -326,6 +355,7 @@ impl FolderWatcher {
                 WriterState::Finished => u64::MAX,
                 _ => rounded(self.planned_ms),
             };
+            status.outputs = self.saves_only_outputs(ctx).then(|| self.outputs_part.clone());
         }
         status::report(ctx, status);
     }

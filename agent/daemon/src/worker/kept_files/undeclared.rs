@@ -19,7 +19,7 @@ use runyard_pipeline::output_path::{OutputMatcher, path_in_folder};
 use runyard_proto::agent::{KeepPlan, OutputSpec, WorkerSpec};
 use runyard_proto::unkept_notice::UNDECLARED_FILES;
 use runyard_runtime::workspace::Workspace;
-use runyard_text::{InvalidText, decode_text, numbered_checkpoint};
+use runyard_text::{InvalidText, decode_text, looks_like_credentials, numbered_checkpoint};
 use runyard_transport::task::blocking;
 
 use super::sources::{FileSource, FileVersion, SourceKind};
@@ -44,8 +44,6 @@ const UPLOAD_ENTRIES_MAX: usize = 10_000_000;
 const UPLOAD_FILES_MAX: usize = 100_000;
 /// The largest file that is taken for a possible credential.
 const CREDENTIAL_BYTES_MAX: u64 = 64 << 10;
-/// The endings of binary keys and key stores.
-const KEY_ENDINGS: [&str; 7] = [".der", ".jks", ".key", ".keystore", ".keytab", ".p12", ".pfx"];
 /// How a logged model's output appears among a worker's fresh paths.
 const LOGGED_MODEL_PREFIX: &str = "logged-model:";
 /// Directories of tools, besides hidden ones and `TOOL_CACHES`. W&B's runs are synced or kept.
@@ -100,9 +98,7 @@ pub(super) fn list(folder: &Path, spec: &WorkerSpec, plan: &KeepPlan) -> Option<
     if plan.has_model {
         remove_numbered_checkpoints(&mut source);
     }
-    if !spec.secrets.is_empty() {
-        remove_possible_credentials(&mut source);
-    }
+    remove_possible_credentials(&mut source, spec);
     Some(source)
 }
 
@@ -149,18 +145,19 @@ fn remove_numbered_checkpoints(source: &mut FileSource) {
     }
 }
 
-/// Leaves out small text files and keys, since a command may have written a secret to one. The agent no
-/// longer has the values to look for, and the command may have decoded them.
-fn remove_possible_credentials(source: &mut FileSource) {
+/// Leaves out the files that are named like credentials, and for a stage with secrets all small text
+/// files. The agent no longer has the values to look for, and the command may have decoded them.
+fn remove_possible_credentials(source: &mut FileSource, spec: &WorkerSpec) {
     let is_suspect = |(path, _): &mut (RelPath, FileVersion)| {
-        KEY_ENDINGS.iter().any(|ending| path.as_str().ends_with(ending))
-            || stage_files::read(&source.root, path.as_str(), CREDENTIAL_BYTES_MAX)
-                .is_ok_and(|bytes| std::str::from_utf8(&bytes).is_ok())
+        looks_like_credentials(path.as_str())
+            || !spec.secrets.is_empty()
+                && stage_files::read(&source.root, path.as_str(), CREDENTIAL_BYTES_MAX)
+                    .is_ok_and(|bytes| std::str::from_utf8(&bytes).is_ok())
     };
     let removed = Vec::from_iter(source.files.extract_if(.., is_suspect).map(|(path, _)| path));
     if !removed.is_empty() {
         source.notes.push(format!(
-            "left out {}: keys and small text files may hold the stage's secrets, so only an output keeps them",
+            "left out {}: such files may hold credentials, so only an output's `path` keeps them",
             list_files(&removed)
         ));
     }

@@ -136,6 +136,20 @@ fn stage_with_secrets_keeps_no_keys_or_small_text_files() {
 }
 
 #[test]
+fn credentials_are_named_and_neither_kept_nor_added_to_a_model() {
+    let model = OutputSpec { takes_folder: true, ..output("model", "weights.pt") };
+    let spec = WorkerSpec { outputs: vec![model.clone()], ..WorkerSpec::default() };
+    let worker = StartedWorker::new(spec, &["train.py"]);
+    worker.write(&["weights.pt", "tokens.txt", "token.txt", ".netrc", "a/key.pem", "a/log"]);
+
+    let found = find_with_folder(worker.dir.path(), &worker.spec, &model).expect("found");
+    assert!(found.entries.iter().map(RelPath::as_str).eq(["tokens.txt", "weights.pt"]));
+    let (paths, note) = worker.listed(true);
+    assert_eq!(paths, "a/log");
+    assert!(note.contains("`token.txt`") && note.contains("`a/key.pem`"), "{note}");
+}
+
+#[test]
 fn adhoc_command_keeps_hidden_and_empty_files_and_links_only_among_its_results() {
     let worker = StartedWorker::new(WorkerSpec::default(), &["src/net.py", "logs/.gitkeep"]);
     worker.write(&["logs/1/m.ckpt", "logs/1/.hydra/config.yaml", "logs/1/hparams.yaml", ".env"]);
