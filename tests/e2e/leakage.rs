@@ -147,5 +147,52 @@ fn gate_asks_about_rows_and_files_of_the_test_that_the_training_opened() {
     let output = run(50, 20, WAITS);
     assert!(output.contains("50 of the test's 50 rows, as in /"), "{output}");
     let shown = cluster.cli(&code, &["gate", "show", "seen-4/gate"]).stdout;
-    assert!(shown.contains("(an archive)") && !shown.contains("(on a host)"), "{shown}");
+    assert!(shown.contains("old.zip (unreadable)") && !shown.contains("(on a host)"), "{shown}");
+}
+
+/// Packs a download with the test's own files, and a shard with copies of half of its images.
+const PACK: &str = r#"
+import os, tarfile, zipfile
+with zipfile.ZipFile("download.zip", "w", zipfile.ZIP_DEFLATED) as download:
+    for name in os.listdir("test"):
+        download.write(f"test/{name}", f"flowers/test/{name}")
+    download.writestr("flowers/train/rows.csv", "x,label\n500,a\n")
+with tarfile.open("shard.tar.gz", "w:gz") as shard:
+    for number in range(10):
+        shard.add(f"test/{number}.png", f"{number}.png")
+with zipfile.ZipFile("rows.zip", "w", zipfile.ZIP_DEFLATED) as rows:
+    rows.writestr("a.txt", "stored", zipfile.ZIP_STORED)
+    rows.writestr("part.csv", "x,label\n" + "".join(f"{x},a\n" for x in range(30, 200)))
+"#;
+
+#[test]
+fn gate_searches_archives_and_mounts_but_does_not_ask_about_the_tests_own_download() {
+    let cluster = Cluster::shared(BINARY);
+    let code = cluster.folder("code");
+    let rows: String = (0..50).map(|x| format!("{x},a\n")).collect();
+    write_files(&code, &[("test/rows.csv", &format!("x,label\n{rows}"))]);
+    for number in 0..20 {
+        write_files(&code, &[(&format!("test/{number}.png"), &number.to_string())]);
+    }
+    let mut python = std::process::Command::new("python3");
+    assert!(python.args(["-c", PACK]).current_dir(&code).status().expect("python3").success());
+    let mounted = tempfile::tempdir_in(cluster.hold().named_in("HOLD")).expect("a directory");
+    std::fs::copy(code.join("rows.zip"), mounted.path().join("rows.zip")).expect("a copy");
+
+    let run = |input: &str, exit_code| {
+        let pipeline = IN_SNAPSHOT
+            .replace("cat train.csv > clean.csv", "echo a > clean.csv")
+            .replace("rows: clean.rows", &format!("val: \"{input}\""))
+            .replace("train.csv test.csv train/* >", "download.zip >")
+            .replace("[test.csv, ", "[");
+        write_files(&code, &[("runyard.yaml", &pipeline)]);
+        let output = cluster.cli(&code, &["run", "--wait"]).exits(exit_code);
+        format!("{}{}", output.stdout, output.stderr)
+    };
+    write_files(&code, &[("other.csv", "x,label\n600,a\n")]);
+    run("file:other.csv", 0);
+    let output = run("file:shard.tar.gz", WAITS);
+    assert!(output.contains("10 of the test's 21 files, as in shard.tar.gz/0.png"), "{output}");
+    let output = run(&format!("mount:{}", mounted.path().display()), WAITS);
+    assert!(output.contains("20 of the test's 50 rows, as in /"), "{output}");
 }

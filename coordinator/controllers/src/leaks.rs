@@ -21,9 +21,7 @@ use runyard_types::{Cause, StageName};
 use self::comparison::{Leak, LeakKind, find_leaks};
 pub(crate) use self::file_roles::is_held_out;
 use self::inputs::RunInputs;
-pub(crate) use self::training_reads::{
-    HostData, LocatedFiles, ReadFiles, only_validates, read_files,
-};
+pub(crate) use self::training_reads::{HostData, LocatedFiles, ReadFiles, read_files};
 
 /// Returns whether a stage with captured rows can start. It waits for the run's other selections, because
 /// only the selected rows show whether a training leaves a gap before its test.

@@ -19,7 +19,7 @@ use std::path::Path;
 use runyard_pipeline::{DataCheck, IncludeFilter};
 
 pub use self::drift_check::DriftReference;
-pub use self::overlap::copies::{CopiedRows, Copies, TestColumns, find_copied_rows};
+pub use self::overlap::copies::{Copies, CopyCounter, RowSearch, TestColumns};
 pub use self::overlap::{OverlapReport, find_overlap};
 use self::reading::TableReading;
 pub use self::report::{CheckReport, DriftReport};

@@ -14,8 +14,8 @@ mod value;
 mod wording;
 
 pub use checks::{
-    CheckReport, CopiedRows, Copies, DriftReference, DriftReport, OverlapReport, TestColumns,
-    find_copied_rows, find_overlap, run_checks,
+    CheckReport, Copies, CopyCounter, DriftReference, DriftReport, OverlapReport, RowSearch,
+    TestColumns, find_overlap, run_checks,
 };
 pub use drift::{
     Bin, COMPARED_REQUESTS_MAX, ColumnComparison, ColumnDistribution, ColumnRole, TableComparison,

@@ -16,7 +16,7 @@ use runyard_types::{Digest, ProjectName};
 use crate::client::CoordinatorClient;
 
 /// The leader waits no longer.
-const TIMEOUT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Sends one report. The job is downloaded into a temporary directory inside `scratch`.
 pub(super) async fn handle(
@@ -52,7 +52,7 @@ async fn run(
     downloader.fetch(root, folder.path()).await.map_err(io::Error::other)?;
 
     let mut command = tokio::process::Command::new("/proc/self/exe");
-    command.arg("__gate").env_clear().env("RUNYARD_GATE_SEARCHES_HOST", "1").current_dir("/");
+    command.arg("__gate").env_clear().env("RUNYARD_GATE_FINDS_COPIES", "1").current_dir("/");
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
     if let Some(account) = user {
         account.apply_to(command.as_std_mut());

@@ -10,7 +10,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::stream::{Stream, StreamExt as _};
 use nix::sys::signal::Signal;
-use runyard_checks::CopiedRows;
 use runyard_evaluation::gate::ExampleDifferences;
 use runyard_requests::admission::child_limits::limit_own_resources;
 use runyard_support::truncate_with_ellipsis;
@@ -19,7 +18,7 @@ use serde::de::DeserializeOwned;
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 
-use super::copied_test::{find_job_copies, search_host};
+use super::copied_test::{SearchAnswer, search};
 use super::examples_job::compare_examples;
 use super::job::{GateJobResult, judge};
 use super::live::run_job;
@@ -38,10 +37,8 @@ const ALLOCATOR_SETTING: (&str, &str) = ("_RJEM_MALLOC_CONF", "oversize_threshol
 const COMPARE_VARIABLE: &str = "RUNYARD_GATE_COMPARES_EXAMPLES";
 /// Set for a child that counts the rows of tables.
 const COUNT_VARIABLE: &str = "RUNYARD_GATE_COUNTS_ROWS";
-/// Set for a child that looks for a test's rows in training data.
+/// Set for a child that looks for a test in training data, also by an agent.
 const COPIES_VARIABLE: &str = "RUNYARD_GATE_FINDS_COPIES";
-/// Set by an agent for a child that looks for a test in its host's data.
-const HOST_VARIABLE: &str = "RUNYARD_GATE_SEARCHES_HOST";
 /// Set for a child that runs a job of the live controller.
 const LOOK_VARIABLE: &str = "RUNYARD_GATE_LOOKS_AT_TRAFFIC";
 /// Maximum size of the child's stderr in a reason, in bytes.
@@ -80,11 +77,11 @@ pub(super) async fn count_in_child(
     run(&mut command, input, CHILD_TIMEOUT).await
 }
 
-/// Like [`evaluate_in_child`], for the job that looks for a test's rows.
+/// Like [`evaluate_in_child`], for the job that looks for a test in training data.
 pub(super) async fn find_copies_in_child(
     program: &Path,
     input: impl Stream<Item = Result<Bytes, String>>,
-) -> Result<CopiedRows, String> {
+) -> Result<SearchAnswer, String> {
     let mut command = child_command(program);
     command.env(COPIES_VARIABLE, "1");
     run(&mut command, input, CHILD_TIMEOUT).await
@@ -189,8 +186,7 @@ pub fn gate_child_main() -> i32 {
     let answer = match std::env::var_os(COMPARE_VARIABLE) {
         Some(_) => encode(&compare_examples(input)),
         None if std::env::var_os(COUNT_VARIABLE).is_some() => encode(&count_job_rows(input)),
-        None if std::env::var_os(COPIES_VARIABLE).is_some() => encode(&find_job_copies(input)),
-        None if std::env::var_os(HOST_VARIABLE).is_some() => encode(&search_host(input)),
+        None if std::env::var_os(COPIES_VARIABLE).is_some() => encode(&search(input)),
         None if std::env::var_os(LOOK_VARIABLE).is_some() => run_job(input),
         None => encode(&judge(input)),
     };

@@ -7,7 +7,7 @@ use runyard_blobs::BlobStore;
 use runyard_blobs::tree::FileEntry;
 use runyard_leader::content_key::test_file_patterns;
 use runyard_leader::stage_spec::include_patterns;
-use runyard_pipeline::{IncludeFilter, Input, Stage, StageKind};
+use runyard_pipeline::{IncludeFilter, Input, Stage};
 use runyard_state::State;
 use runyard_state::entity::{ResolvedSource, Run, TaskState};
 use runyard_tables::TableFormat;
@@ -83,7 +83,7 @@ pub(crate) fn read_files(
     ReadFiles { test, training, on_hosts, unlisted: lister.unlisted }
 }
 
-/// Returns the [`HostData::paths`] of `stage`. The validation data of a training is left out.
+/// Returns the [`HostData::paths`] of `stage`.
 fn host_paths(inputs: RunInputs<'_>, stage: &Stage) -> BTreeMap<String, (String, Vec<String>)> {
     let RunInputs { state, run, .. } = inputs;
     let mut paths = BTreeMap::new();
@@ -98,7 +98,6 @@ fn host_paths(inputs: RunInputs<'_>, stage: &Stage) -> BTreeMap<String, (String,
         // Of a version in place, only the listed files count.
         if let ResolvedSource::Mount { path, listing: None, .. } = &input.source
             && inputs.may_be_data(stage, &input.name)
-            && (stage.kind == StageKind::Evaluation || !only_validates(&input.name))
         {
             let include = include_patterns(stage, &input.name).to_vec();
             paths.insert(input_note(stage, &input.name), (path.clone(), include));
@@ -187,11 +186,8 @@ impl Lister<'_> {
     fn read_by(&mut self, stage: &Stage) -> LocatedFiles {
         let opened = self.opened_by(stage);
         let mut files = self.snapshot_files(|path| opened.contains(path));
-        // Opens in an input are not observed, so a name such as `val` must show what is not learned from.
-        for (name, input) in stage.inputs.iter().filter(|(name, _)| !only_validates(name.as_str()))
-        {
-            let of_input = self.input_files(stage, name.as_str(), input).into_iter();
-            files.extend(of_input.filter(|(_, file)| !only_validates(file.path.as_str())));
+        for (name, input) in &stage.inputs {
+            files.extend(self.input_files(stage, name.as_str(), input));
         }
         files
     }
@@ -246,11 +242,6 @@ impl Lister<'_> {
     }
 }
 
-/// Returns whether a path or an input's name is like `val`, and unlike `train_val`.
-pub(crate) fn only_validates(name: &str) -> bool {
-    is_held_out(name) && !name.to_ascii_lowercase().contains("train")
-}
-
 fn locate<'a>(source: &str, files: impl Iterator<Item = &'a FileEntry>) -> LocatedFiles {
     let located =
         |file: &FileEntry| ((location(source, file.path.as_str()), file.chunks.id), file.clone());
@@ -274,12 +265,6 @@ fn location(source: &str, path: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn file_that_is_also_named_for_training_is_compared() {
-        assert!(only_validates("val/1.jpg"));
-        assert!(!only_validates("train_val.csv") && !only_validates("test-split/Train.csv"));
-    }
 
     #[test]
     fn file_has_one_location_through_every_source() {

@@ -1,8 +1,10 @@
 //! Tests the search for a test's rows in training data, without settings.
 
 use std::ops::Range;
+use std::sync::Arc;
 
-use runyard_checks::{Copies, TestColumns, find_copied_rows};
+use runyard_checks::{CopyCounter, RowSearch, TestColumns};
+use runyard_tables::TableFile;
 
 use crate::samples::Random;
 
@@ -13,7 +15,14 @@ fn table(header: &str, rows: Range<u32>, row: impl Fn(u32) -> String) -> (String
 
 /// Returns the number of copies, if the gate would ask. The first of `files` is the test.
 fn copied(files: &[(String, Vec<u8>)], settings: &TestColumns) -> Option<usize> {
-    find_copied_rows(files, 1, settings).copies.map(|copies| copies.copied)
+    let mut search = RowSearch::new(settings.clone());
+    let (path, bytes) = &files[0];
+    search.add_test(path, TableFile::Shared(Arc::new(bytes.clone()))).expect("a table");
+    for (path, bytes) in &files[1..] {
+        let result = search.add(path, path, &TableFile::Memory(bytes));
+        assert_eq!(result.is_err(), path.starts_with("bad"), "{path}");
+    }
+    search.take_copies().map(|copies| copies.copied)
 }
 
 #[test]
@@ -54,9 +63,9 @@ fn independent_samples_rarely_look_copied() {
     for (source, draw) in sources.into_iter().enumerate() {
         for (test_rows, training_rows) in [(20, 100), (20, 2000), (200, 50), (200, 1000)] {
             let alarms = (0..100).filter(|_| {
-                let test = Vec::from_iter((0..test_rows).map(|_| draw(&mut random)));
-                let training = Vec::from_iter((0..training_rows).map(|_| (draw(&mut random), 0)));
-                Copies::count(&test, &training).is_some_and(|copies| copies.exceed_chance())
+                let mut counter = CopyCounter::new((0..test_rows).map(|_| draw(&mut random)));
+                (0..training_rows).for_each(|_| counter.add(draw(&mut random), ""));
+                counter.finish().is_some_and(|copies| copies.exceed_chance())
             });
             let alarms = alarms.count();
             assert!(alarms <= 4, "source {source}, {test_rows} and {training_rows} rows: {alarms}");
@@ -80,7 +89,20 @@ fn only_selected_rows_are_the_test_and_a_bad_table_is_named() {
 
     assert_eq!(copied(&[all.clone(), training(50..200)], &settings), None);
     let files = [all, ("bad.parquet".into(), b"no".to_vec()), training(0..200)];
-    let found = find_copied_rows(&files, 1, &settings);
-    assert_eq!(found.copies.map(|it| (it.copied, it.first_file)), Some((50, 2)));
-    assert_eq!(found.unreadable_files, [1]);
+    assert_eq!(copied(&files, &settings), Some(50));
+}
+
+#[test]
+fn text_in_another_unicode_form_is_a_copy() {
+    let side = |word: &str, rows| table(word, rows, |it| format!("{word} {it}"));
+    let files = [side("caf\u{e9}", 0..100), side("cafe\u{301}", 70..20_000)];
+    assert_eq!(copied(&files, &TestColumns::default()), Some(30));
+}
+
+#[test]
+fn copies_are_counted_beyond_the_keys_that_are_remembered() {
+    let mut counter = CopyCounter::new(1_099_970..1_100_070_u32);
+    (0..1_100_000).for_each(|key| counter.add(key, "last.csv"));
+    let copies = counter.finish().expect("copies");
+    assert_eq!((copies.copied, copies.by_chance, copies.location.as_str()), (30, 0, "last.csv"));
 }

@@ -6,41 +6,32 @@ use std::time::Duration;
 use runyard_blobs::BlobStore;
 use runyard_blobs::chunk::split_into_chunks;
 use runyard_blobs::tree::{ContentRef, RelPath, TreeBuilder};
-use runyard_checks::TestColumns;
 use runyard_leader::scheduling::demands::demand;
 use runyard_leader::scheduling::placement::feasible_nodes;
 use runyard_proto::agent::{SurveyRequest, to_agent};
 use runyard_types::{Digest, NodeName, ProjectName, StageName, decode};
 
-use super::host_search::{HostAnswer, HostJob};
-use super::{Finding, tables_within_limit};
+use super::Finding;
+use super::search::{SearchAnswer, SearchJob};
 use crate::context::ControllerContext;
 use crate::gate::earlier_runs::LoadedRun;
 use crate::gate::job::job_header;
 use crate::gate::rows::read_store;
-use crate::leaks::{HostData, LocatedFiles};
+use crate::leaks::HostData;
 
 /// How long all nodes together may take for one stage.
-const TIMEOUT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// If a node answers, replaces the notes about `data` in `unlisted` by what that node left out.
 pub(super) async fn copies_on_host(
     ctx: &ControllerContext,
     current: &LoadedRun,
-    (test, data): (&LocatedFiles, &HostData),
-    columns: TestColumns,
+    (mut job, contents): (SearchJob, Vec<ContentRef>),
+    data: &HostData,
     unlisted: &mut BTreeSet<String>,
 ) -> Option<Finding> {
-    let tables = tables_within_limit(test, unlisted);
-    let job = HostJob {
-        paths: data.paths.values().cloned().collect(),
-        test_paths: data.test_paths.clone(),
-        test_files: test.values().map(|file| (file.size, file.chunks.id)).collect(),
-        test_tables: tables.iter().map(|(name, file)| ((*name).to_owned(), file.size)).collect(),
-        columns,
-    };
-    let header = job_header(&job, test.len()).ok()?;
-    let contents: Vec<_> = tables.iter().map(|(_, file)| file.chunks).collect();
+    (job.paths, job.test_paths) = (data.paths.values().cloned().collect(), data.test_paths.clone());
+    let header = job_header(&job, contents.len()).ok()?;
 
     let (project, _guard) = (current.run.project.clone(), ctx.store.guard_against_collection());
     let put = move |store: &BlobStore| put_job(store, &project, header, &contents);
@@ -76,7 +67,7 @@ async fn ask(
     current: &LoadedRun,
     stage: &StageName,
     root: Digest,
-) -> Option<HostAnswer> {
+) -> Option<SearchAnswer> {
     let (state, project) = (&*current.state, &current.run.project);
     let task = state.stage_tasks(project, &current.run.name, stage).next()?;
     let workers = task.attempts.last().into_iter().flat_map(|attempt| &attempt.workers);
@@ -96,7 +87,8 @@ async fn ask(
         let Some(mut ticket) = sent.await else { continue };
         let Some(report) = ticket.responses.recv().await else { continue };
         // An older agent refuses the request, as a scan without a path.
-        let reason = match decode::<Result<HostAnswer, String>>("an answer", &report.gate_answer) {
+        let reason = match decode::<Result<SearchAnswer, String>>("an answer", &report.gate_answer)
+        {
             Ok(Ok(answer)) => return Some(answer),
             Ok(Err(reason)) => reason,
             Err(error) => format!("{error}; {}", report.refused),

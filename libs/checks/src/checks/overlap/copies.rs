@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 
+use icu_normalizer::ComposingNormalizer;
 use runyard_tables::{
-    Cell, CellKind, Column, Position, ReadOptions, RowSink, Stop, TableFile, fold_name,
+    Cell, CellKind, Column, Position, ReadOptions, RowSink, Stop, TableError, TableFile, fold_name,
 };
 use serde::{Deserialize, Serialize};
 
@@ -16,36 +17,23 @@ const EXCESS_MIN: usize = 5;
 const EXCESS_PERCENT_MIN: usize = 1;
 /// Added to the test's duplicates, because a small test may have none by luck.
 const UNSEEN_DUPLICATES: usize = 4;
+/// How many of the first training keys show how often keys repeat.
+const SAMPLE_KEYS: usize = 1_000_000;
+/// How many rows show a table's columns. JSON may add one in any row.
+const COLUMN_ROWS: usize = 10_000;
 
 /// How many of a test's rows or files are also in the training data.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Copies {
     pub copied: usize,
     pub total: usize,
     /// How many would match if both sides were independent samples of the same data.
     pub by_chance: usize,
-    /// The index of the first training file that has one.
-    pub first_file: usize,
+    /// The first training file that has one.
+    pub location: String,
 }
 
 impl Copies {
-    /// Compares the keys of `test` with those of `training`, each of which has its file's index.
-    /// Returns `None` if no key matches.
-    pub fn count<K: Hash + Eq>(test: &[K], training: &[(K, usize)]) -> Option<Self> {
-        let in_test = occurrences(test.iter());
-        let (_, first_file) = training.iter().find(|(key, _)| in_test.contains_key(key))?;
-        let in_training = occurrences(training.iter().map(|(key, _)| key));
-        let copied = test.iter().filter(|key| in_training.contains_key(key)).count();
-
-        // A test row matches one of as many other rows about as often as one of the test's own. More rows
-        // raise that at most in proportion, and only to the rate at which they match each other.
-        let [own, of_training] = [&in_test, &in_training]
-            .map(|counts| counts.values().filter(|count| **count > 1).sum::<usize>());
-        let scaled = (own + UNSEEN_DUPLICATES) * training.len() / test.len();
-        let by_chance = scaled.min(of_training * test.len() / training.len()).max(own);
-        Some(Self { copied, total: test.len(), by_chance, first_file: *first_file })
-    }
-
     /// Returns whether there are far more copies than chance explains.
     pub fn exceed_chance(&self) -> bool {
         let excess_min = EXCESS_MIN.max(self.total * EXCESS_PERCENT_MIN / 100);
@@ -53,14 +41,64 @@ impl Copies {
     }
 }
 
-fn occurrences<K: Hash + Eq>(keys: impl Iterator<Item = K>) -> HashMap<K, usize> {
-    let mut counts = HashMap::new();
-    keys.for_each(|key| *counts.entry(key).or_default() += 1);
-    counts
+/// Counts the copies of a test's keys among any number of training keys, in bounded memory.
+#[derive(Debug)]
+pub struct CopyCounter<K> {
+    /// How often the test has each key that has not matched yet.
+    uncopied: HashMap<K, usize>,
+    /// So far, `by_chance` is the number of the test's own duplicates.
+    copies: Copies,
+    added: usize,
+    /// How often each of the first training keys is among them, and whether it repeats anywhere.
+    sample: HashMap<K, (usize, bool)>,
+}
+
+impl<K: Hash + Eq> CopyCounter<K> {
+    pub fn new(test: impl IntoIterator<Item = K>) -> Self {
+        let mut uncopied = HashMap::<K, usize>::new();
+        test.into_iter().for_each(|key| *uncopied.entry(key).or_default() += 1);
+        let by_chance = uncopied.values().filter(|count| **count > 1).sum();
+        let total = uncopied.values().sum();
+        let copies = Copies { copied: 0, total, by_chance, location: String::new() };
+        Self { uncopied, copies, added: 0, sample: HashMap::new() }
+    }
+
+    /// Adds a key of the training file at `location`.
+    pub fn add(&mut self, key: K, location: &str) {
+        if let Some(count) = self.uncopied.remove(&key) {
+            if self.copies.copied == 0 {
+                self.copies.location = location.to_owned();
+            }
+            self.copies.copied += count;
+        }
+
+        self.added += 1;
+        if self.added <= SAMPLE_KEYS {
+            let entry = self.sample.entry(key).or_default();
+            *entry = (entry.0 + 1, entry.0 > 0);
+        } else if let Some((_, repeats)) = self.sample.get_mut(&key) {
+            *repeats = true;
+        }
+    }
+
+    /// Returns `None` if no key has matched.
+    pub fn finish(self) -> Option<Copies> {
+        let Copies { copied, total, by_chance: own, .. } = self.copies;
+        if copied == 0 {
+            return None;
+        }
+
+        // A test row matches one of as many other rows about as often as one of the test's own. More rows
+        // raise that at most in proportion, and only to the rate at which they match each other.
+        let repeated: usize = self.sample.values().filter(|it| it.1).map(|it| it.0).sum();
+        let scaled = (own + UNSEEN_DUPLICATES) * self.added / total;
+        let by_chance = scaled.min(repeated * total / self.added.min(SAMPLE_KEYS)).max(own);
+        Some(Copies { by_chance, ..self.copies })
+    }
 }
 
 /// What is known of a test's columns.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct TestColumns {
     /// The column of IDs, which is not compared. Neither is an index, or a column named `id`.
     pub id: Option<String>,
@@ -68,86 +106,113 @@ pub struct TestColumns {
     pub filter: BTreeMap<String, String>,
 }
 
-/// The outcome of [`find_copied_rows`]. Files are given by their indexes.
-#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CopiedRows {
-    /// The most copies that exceed chance.
-    pub copies: Option<Copies>,
-    pub unreadable_files: Vec<usize>,
-}
+/// The folded names of columns.
+type Names = BTreeSet<String>;
 
-/// Compares the rows of `files`, each a path and its content. The first `test_count` are the test's.
+/// Compares the rows of a test with those of training tables, which it sees one at a time.
 ///
 /// Two tables are compared in the columns that they share, if those are more than half of the test's.
 /// A table that only shares a key with the test, such as one of features, has no copies of it.
-pub fn find_copied_rows(
-    files: &[(String, Vec<u8>)],
-    test_count: usize,
-    settings: &TestColumns,
-) -> CopiedRows {
-    let no_filter = BTreeMap::new();
-    let read = |index: usize, compared: &BTreeSet<String>| {
-        let filter = if index < test_count { &settings.filter } else { &no_filter };
-        let mut sink = RowHasher { compared, filter, row: Row::default(), table: Table::default() };
-        let (path, bytes) = &files[index];
-        runyard_tables::read(path, TableFile::Memory(bytes), ReadOptions::DATA, &mut sink).ok()?;
-        Some(sink.table)
-    };
+#[derive(Debug, Default)]
+pub struct RowSearch {
+    settings: TestColumns,
+    /// The test's paths and tables, by their columns.
+    tests: BTreeMap<Names, Vec<(String, TableFile<'static>)>>,
+    /// By the test's columns and the shared ones.
+    counters: BTreeMap<(Names, Names), CopyCounter<u64>>,
+}
 
-    let mut found = CopiedRows::default();
-    let ids = ["id", settings.id.as_deref().unwrap_or_default(), ""].map(fold_name);
-    let (mut tests, mut training) = (BTreeMap::<_, Vec<usize>>::new(), Vec::new());
-    for index in 0..files.len() {
-        let Some(table) = read(index, &BTreeSet::new()) else {
-            found.unreadable_files.push(index);
-            continue;
-        };
-        let names = table.columns.into_iter().map(|column| column.name);
-        let names: BTreeSet<String> = names.filter(|name| !ids.contains(name)).collect();
-        if index < test_count {
-            tests.entry(names).or_default().push(index);
-        } else {
-            training.push((index, names));
-        }
+impl RowSearch {
+    pub fn new(settings: TestColumns) -> Self {
+        Self { settings, ..Self::default() }
     }
 
-    for (mut names, test_files) in tests {
+    /// Adds a table of the test, before any of the training. Fails if its first rows are unreadable.
+    pub fn add_test(&mut self, path: &str, file: TableFile<'static>) -> Result<(), TableError> {
+        let mut names = self.column_names(path, &file)?;
         // A copy in the training data has another value there, such as `train` for `split`.
-        names.retain(|name| settings.filter.keys().all(|column| fold_name(column) != *name));
-        let mut by_shared_names = BTreeMap::<_, Vec<usize>>::new();
-        for (index, other_names) in &training {
-            let shared = &names & other_names;
-            if 2 * shared.len() > names.len() {
-                by_shared_names.entry(shared).or_default().push(*index);
-            }
-        }
-
-        for (shared, training_files) in by_shared_names {
-            let rows = |index: usize| read(index, &shared).unwrap_or_default().rows.into_iter();
-            let test: Vec<u64> = test_files.iter().flat_map(|index| rows(*index)).collect();
-            let trained_on: Vec<(u64, usize)> = (training_files.into_iter())
-                .flat_map(|index| rows(index).map(move |row| (row, index)))
-                .collect();
-            let copies = Copies::count(&test, &trained_on).filter(Copies::exceed_chance);
-            found.copies = found.copies.into_iter().chain(copies).max_by_key(|it| it.copied);
-        }
+        names.retain(|name| self.settings.filter.keys().all(|column| fold(column) != *name));
+        self.tests.entry(names).or_default().push((path.to_owned(), file));
+        Ok(())
     }
-    found
+
+    /// Adds a table of the training. If it fails to read a row, those before it still count.
+    pub fn add(
+        &mut self,
+        location: &str,
+        path: &str,
+        file: &TableFile<'_>,
+    ) -> Result<(), TableError> {
+        let other_names = self.column_names(path, file)?;
+        for (names, tables) in &self.tests {
+            let shared = names & &other_names;
+            if 2 * shared.len() <= names.len() {
+                continue;
+            }
+
+            let key = (names.clone(), shared.clone());
+            let counter = self.counters.entry(key).or_insert_with(|| {
+                let mut test = Vec::new();
+                for (path, file) in tables {
+                    let mut on_row = |row| test.push(row);
+                    let mut sink = RowHasher::new(&shared, &self.settings.filter, &mut on_row);
+                    // The rows before a damaged one are still compared.
+                    let _ = sink.read(path, file);
+                }
+                CopyCounter::new(test)
+            });
+            let mut on_row = |row| counter.add(row, location);
+            RowHasher::new(&shared, &BTreeMap::new(), &mut on_row).read(path, file)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the most copies that exceed chance, and forgets the training's tables.
+    pub fn take_copies(&mut self) -> Option<Copies> {
+        let found =
+            std::mem::take(&mut self.counters).into_values().filter_map(CopyCounter::finish);
+        found.filter(Copies::exceed_chance).max_by_key(|it| it.copied)
+    }
+
+    fn column_names(&self, path: &str, file: &TableFile<'_>) -> Result<Names, TableError> {
+        let (compared, filter, mut on_row) = (Names::new(), BTreeMap::new(), |_: u64| ());
+        let mut sink = RowHasher::new(&compared, &filter, &mut on_row);
+        sink.rows_left = COLUMN_ROWS;
+        sink.read(path, file)?;
+
+        let ids = ["id", self.settings.id.as_deref().unwrap_or_default(), ""].map(fold);
+        Ok(sink.columns.into_iter().map(|it| it.name).filter(|name| !ids.contains(name)).collect())
+    }
 }
 
-/// Hashes the `compared` columns of each row that passes `filter`.
+fn fold(name: &str) -> String {
+    fold_name(&ComposingNormalizer::new_nfc().normalize(name))
+}
+
+/// Hashes the `compared` columns of each row that passes `filter` and has a value.
 struct RowHasher<'a> {
-    compared: &'a BTreeSet<String>,
+    compared: &'a Names,
     filter: &'a BTreeMap<String, String>,
+    on_row: &'a mut dyn FnMut(u64),
+    rows_left: usize,
+    columns: Vec<TableColumn>,
     row: Row,
-    table: Table,
 }
 
-#[derive(Default)]
-struct Table {
-    columns: Vec<TableColumn>,
-    /// The hashes of the rows that have a value.
-    rows: Vec<u64>,
+impl<'a> RowHasher<'a> {
+    fn new(
+        compared: &'a Names,
+        filter: &'a BTreeMap<String, String>,
+        on_row: &'a mut dyn FnMut(u64),
+    ) -> Self {
+        let (columns, row) = Default::default();
+        Self { compared, filter, on_row, rows_left: usize::MAX, columns, row }
+    }
+
+    fn read(&mut self, path: &str, file: &TableFile<'_>) -> Result<(), TableError> {
+        let result = runyard_tables::read(path, file.clone(), ReadOptions::DATA, self);
+        if self.rows_left == 0 { Ok(()) } else { result.map(drop) }
+    }
 }
 
 struct TableColumn {
@@ -169,7 +234,7 @@ struct Row {
 impl RowSink for RowHasher<'_> {
     fn add_column(&mut self, column: Column<'_>) -> Result<bool, Stop> {
         let is_index = column.is_index || column.is_unnamed();
-        let name = if is_index { String::new() } else { fold_name(column.name) };
+        let name = if is_index { String::new() } else { fold(column.name) };
         let required = self.filter.get(column.name).map(|text| {
             let mut value = String::new();
             write_exact(Cell::new(CellKind::Quoted, text), None, &mut value);
@@ -177,7 +242,7 @@ impl RowSink for RowHasher<'_> {
         });
 
         let is_wanted = required.is_some() || self.compared.contains(&name);
-        self.table.columns.push(TableColumn { name, required });
+        self.columns.push(TableColumn { name, required });
         Ok(is_wanted)
     }
 
@@ -187,7 +252,7 @@ impl RowSink for RowHasher<'_> {
     }
 
     fn cell(&mut self, column: usize, cell: Cell<'_>) -> Result<(), Stop> {
-        let Some(column) = self.table.columns.get(column) else { return Ok(()) };
+        let Some(column) = self.columns.get(column) else { return Ok(()) };
         let row = &mut self.row;
         row.buffer.clear();
         let has_value = write_exact(cell, None, &mut row.buffer);
@@ -196,7 +261,8 @@ impl RowSink for RowHasher<'_> {
             row.passed_filters += usize::from(*required == row.buffer);
         } else if has_value && self.compared.contains(&column.name) {
             let mut hasher = DefaultHasher::new();
-            (&column.name, &row.buffer).hash(&mut hasher);
+            let value = ComposingNormalizer::new_nfc().normalize(&row.buffer);
+            (&column.name, value).hash(&mut hasher);
             row.hash = row.hash.wrapping_add(hasher.finish());
         }
         Ok(())
@@ -204,8 +270,9 @@ impl RowSink for RowHasher<'_> {
 
     fn end_row(&mut self) -> Result<(), Stop> {
         if self.row.hash != 0 && self.row.passed_filters == self.filter.len() {
-            self.table.rows.push(self.row.hash);
+            (self.on_row)(self.row.hash);
         }
+        self.rows_left = self.rows_left.checked_sub(1).ok_or(Stop)?;
         Ok(())
     }
 }

@@ -1,0 +1,268 @@
+//! Searches a training's files for a test, in the gate's child process. Only the test is kept in memory.
+//!
+//! On the leader the files follow the test in the child's input. On a node they are the host's.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::{self, ErrorKind, Read, Seek as _};
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use nix::sys::statvfs::statvfs;
+use runyard_blobs::chunk::{Chunker, UNSPLIT_FILE_BYTES_MAX};
+use runyard_blobs::tree::ContentRef;
+use runyard_checks::{CopyCounter, RowSearch, TestColumns};
+use runyard_pipeline::IncludeFilter;
+use runyard_tables::{TableBytes, TableFile, TableFormat};
+use runyard_types::Digest;
+use serde::{Deserialize, Serialize};
+use tempfile::SpooledData;
+
+use super::archive::{archive_stem, for_each_member};
+use super::test_files::TestFiles;
+use super::{Finding, file_finding};
+use crate::gate::job::{read_exactly, read_job};
+
+/// Below the child's limits, so that what was found by then is not lost.
+const TIME_MAX: Duration = Duration::from_secs(200);
+/// Limit on the files that are listed on a host.
+const FILES_MAX: usize = 1_000_000;
+/// Limit on archives inside each other.
+const DEPTH_MAX: usize = 3;
+/// The note shows fewer.
+const UNLISTED_MAX: usize = 10;
+/// Reading a table needs random access, so one from a stream is first copied: to memory, or else to disk.
+const SPOOL_MEMORY_BYTES: u64 = 128 << 20;
+const SPOOL_BYTES_MAX: u64 = 8 << 30;
+const SPOOL_FOLDER: &str = "/var/tmp";
+
+/// A file's location, its path in its source, and its size.
+pub(super) type JobFile = (String, String, u64);
+
+/// The contents of `test_tables` and then of `stored` follow it in the child's input.
+#[derive(Serialize, Deserialize)]
+pub(super) struct SearchJob {
+    pub(super) test: TestFiles,
+    pub(super) test_tables: Vec<JobFile>,
+    pub(super) columns: TestColumns,
+    /// The training's tables, and then its archives.
+    pub(super) stored: Vec<JobFile>,
+    /// What the training has read on its host, each with its `include:` patterns.
+    pub(super) paths: Vec<(String, Vec<String>)>,
+    /// What the evaluation has read on its host.
+    pub(super) test_paths: Vec<String>,
+}
+
+/// The copies, and what was left out.
+pub(in crate::gate) type SearchAnswer = (Option<Finding>, BTreeSet<String>);
+
+/// Fails if the job has paths, and this host has none of them.
+pub(in crate::gate) fn search(input: impl Read) -> Result<SearchAnswer, String> {
+    let deadline = Instant::now() + TIME_MAX;
+    let mut input = Timed(input, deadline);
+    let job: SearchJob = read_job(&mut input)?;
+    let (files, rows) = (job.test.counter(), RowSearch::new(job.columns.clone()));
+    let mut search = Search { job: &job, files, rows, unlisted: BTreeSet::new(), deadline };
+    for (location, path, size) in &job.test_tables {
+        let table = TableFile::Shared(Arc::new(read_exactly(&mut input, *size as usize)?));
+        let result = search.rows.add_test(path, table).map_err(io::Error::other);
+        search.note(location, result);
+    }
+
+    let is_on_host = !job.paths.is_empty();
+    if is_on_host && !job.paths.iter().any(|(path, _)| Path::new(path).exists()) {
+        return Err("the node lacks the data".to_owned());
+    }
+    let files = if is_on_host { search.list_host_files() } else { job.stored.clone() };
+
+    // Counted together, an archive and its unpacked files would look like data that repeats by chance.
+    for is_archive in [false, true] {
+        let files = files.iter().filter(|(_, path, _)| archive_stem(path).is_some() == is_archive);
+        for (location, path, size) in files {
+            let result = if is_on_host {
+                search.add_host_file(location, path, *size)
+            } else {
+                let mut content = (&mut input).take(*size);
+                let result = search.add_stream(location, path, &mut content, 0);
+                io::copy(&mut content, &mut io::sink()).and(result)
+            };
+            search.note(location, result);
+        }
+
+        let files = file_finding(std::mem::replace(&mut search.files, job.test.counter()));
+        let found = files.or(search.rows.take_copies().map(|copies| (copies, "rows".to_owned())));
+        if found.is_some() {
+            return Ok((found, search.unlisted));
+        }
+    }
+    Ok((None, search.unlisted))
+}
+
+struct Search<'a> {
+    job: &'a SearchJob,
+    files: CopyCounter<Digest>,
+    rows: RowSearch,
+    unlisted: BTreeSet<String>,
+    deadline: Instant,
+}
+
+impl Search<'_> {
+    fn add_host_file(&mut self, location: &str, path: &str, size: u64) -> io::Result<()> {
+        let deadline = self.deadline;
+        let open = || in_time(deadline).and_then(|()| Ok(Timed(File::open(location)?, deadline)));
+        let may_be_copy = self.job.test.sizes.contains(&size);
+        let content = if may_be_copy { Some(content_of(open()?)?) } else { None };
+
+        if !self.add_file(location, content) {
+            Ok(())
+        } else if archive_stem(path).is_some() {
+            self.add_stream(location, path, &mut open()?, 0)
+        } else if self.wants_rows(path) {
+            let table = TableFile::Shared(Arc::new(open()?));
+            self.rows.add(location, path, &table).map_err(io::Error::other)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Searches a file that is inside `depth` archives. Outside any, it has been counted as a file already.
+    fn add_stream(
+        &mut self,
+        location: &str,
+        path: &str,
+        content: &mut dyn Read,
+        depth: usize,
+    ) -> io::Result<()> {
+        if archive_stem(path).is_some() && depth < DEPTH_MAX {
+            return for_each_member(content, &mut |path, content| {
+                let location = format!("{location}/{path}");
+                let result = self.add_stream(&location, path, content, depth + 1);
+                self.note(&location, result);
+            });
+        }
+        if !self.wants_rows(path) {
+            self.add_file(location, Some(content_of(content)?));
+            return Ok(());
+        }
+
+        let free = statvfs(SPOOL_FOLDER).map_or(0, |it| it.blocks_available() * it.fragment_size());
+        let mut content = content.take((free / 2).clamp(SPOOL_MEMORY_BYTES, SPOOL_BYTES_MAX));
+        let mut spool = tempfile::spooled_tempfile_in(SPOOL_MEMORY_BYTES as usize, SPOOL_FOLDER);
+        io::copy(&mut content, &mut spool)?;
+        spool.rewind()?;
+        if depth > 0 && !self.add_file(location, Some(content_of(&mut spool)?)) {
+            return Ok(());
+        }
+
+        let table = match spool.into_inner() {
+            SpooledData::InMemory(bytes) => TableFile::Shared(Arc::new(bytes.into_inner())),
+            SpooledData::OnDisk(file) => TableFile::Shared(Arc::new(Timed(file, self.deadline))),
+        };
+        let result = self.rows.add(location, path, &table).map_err(io::Error::other);
+        if content.limit() == 0 { Err(ErrorKind::FileTooLarge.into()) } else { result }
+    }
+
+    /// Counts a file, and returns true, unless it is the test itself.
+    fn add_file(&mut self, location: &str, content: Option<ContentRef>) -> bool {
+        // Files of other sizes count as distinct, or equal label files would explain any copies.
+        let id = content.filter(|it| self.job.test.sizes.contains(&it.size)).map(|it| it.id);
+        let id = id.unwrap_or_else(|| Digest::of(format!("\0other {location}").as_bytes()));
+        let is_test = self.job.test.contains(location, id);
+        if !is_test {
+            self.files.add(id, location);
+        }
+        !is_test
+    }
+
+    fn wants_rows(&self, path: &str) -> bool {
+        !self.job.test_tables.is_empty() && TableFormat::of_path(path).is_some()
+    }
+
+    /// Leaves out the error's text, which may quote the data.
+    fn note(&mut self, location: &str, result: io::Result<()>) {
+        let reason = match result {
+            Ok(()) => return,
+            Err(_) if in_time(self.deadline).is_err() => "no time left",
+            Err(error) if error.kind() == ErrorKind::FileTooLarge => "too large",
+            Err(_) => "unreadable",
+        };
+        if self.unlisted.len() < UNLISTED_MAX {
+            self.unlisted.insert(format!("{location} ({reason})"));
+        }
+    }
+
+    /// Lists each file once, without the files and subfolders that the evaluation has read.
+    fn list_host_files(&mut self) -> Vec<JobFile> {
+        let (job, mut files) = (self.job, BTreeMap::new());
+        for (root, include) in &job.paths {
+            let filter = IncludeFilter::new(include).ok();
+            let mut pending = vec![PathBuf::from(root)];
+            let mut visit = |path: &Path, pending: &mut Vec<PathBuf>| {
+                let metadata = fs_err::metadata(path).ok()?;
+                let is_root = path == Path::new(root);
+                let is_test = job.test_paths.iter().any(|test| path == Path::new(test));
+                if metadata.is_dir() && (is_root || !is_test && !path.is_symlink()) {
+                    for entry in fs_err::read_dir(path).ok()? {
+                        pending.push(entry.ok()?.path());
+                    }
+                    return Some(());
+                }
+
+                let name = if is_root {
+                    Path::new(path.file_name()?)
+                } else {
+                    path.strip_prefix(root).ok()?
+                };
+                let (name, location, size) = (name.to_str()?, path.to_str()?, metadata.len());
+                if size > 0 && !is_test && filter.as_ref()?.matches(name) {
+                    (metadata.is_file() && files.len() < FILES_MAX).then_some(())?;
+                    files.insert(location.to_owned(), (name.to_owned(), size));
+                }
+                Some(())
+            };
+            while let Some(path) = pending.pop() {
+                if visit(&path, &mut pending).is_none() {
+                    self.unlisted.insert(format!("files of {root} (unreadable, or too many)"));
+                }
+            }
+        }
+        files.into_iter().map(|(location, (path, size))| (location, path, size)).collect()
+    }
+}
+
+/// Returns the reference that the store would give the content.
+fn content_of(content: impl Read) -> io::Result<ContentRef> {
+    let mut chunker = Chunker::new(content, UNSPLIT_FILE_BYTES_MAX as u64)?;
+    let mut chunks = Vec::new();
+    while let Some(chunk) = chunker.next_chunk()? {
+        chunks.push(chunk.reference());
+    }
+    ContentRef::from_chunks(&chunks, &mut Vec::new()).map_err(io::Error::other)
+}
+
+fn in_time(deadline: Instant) -> io::Result<()> {
+    if Instant::now() < deadline { Ok(()) } else { Err(ErrorKind::TimedOut.into()) }
+}
+
+/// A source whose reads fail after a deadline.
+struct Timed<T>(T, Instant);
+
+impl<T: Read> Read for Timed<T> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        in_time(self.1).and_then(|()| self.0.read(buffer))
+    }
+}
+
+impl TableBytes for Timed<File> {
+    fn size(&self) -> u64 {
+        self.0.metadata().map_or(0, |metadata| metadata.len())
+    }
+
+    fn read_at(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
+        in_time(self.1)?;
+        let mut bytes = vec![0; self.size().saturating_sub(offset).min(length as u64) as usize];
+        self.0.read_exact_at(&mut bytes, offset).map(|()| bytes)
+    }
+}

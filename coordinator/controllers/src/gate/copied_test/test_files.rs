@@ -1,0 +1,50 @@
+//! Tells the test itself from copies of it, in data where opens are not observed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use runyard_checks::CopyCounter;
+use runyard_types::Digest;
+use serde::{Deserialize, Serialize};
+
+use super::archive::archive_stem;
+use crate::leaks::LocatedFiles;
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct TestFiles {
+    /// By content. Each starts with the name of the innermost folder, or the file, that is the whole test.
+    names: BTreeMap<Digest, Vec<PathBuf>>,
+    pub(super) sizes: BTreeSet<u64>,
+}
+
+impl TestFiles {
+    pub(super) fn of(test: &LocatedFiles) -> Self {
+        let paths = || test.keys().map(|(location, _)| Path::new(location));
+        let mut folders = paths().take(1).flat_map(Path::ancestors);
+        let top = folders.find(|folder| paths().all(|path| path.starts_with(folder)));
+        let outside = top.and_then(Path::parent).unwrap_or(Path::new(""));
+
+        let mut names = BTreeMap::<_, Vec<_>>::new();
+        for (path, (_, id)) in paths().zip(test.keys()) {
+            names.entry(*id).or_default().push(path.strip_prefix(outside).unwrap_or(path).into());
+        }
+        Self { names, sizes: test.values().map(|file| file.size).collect() }
+    }
+
+    pub(super) fn counter(&self) -> CopyCounter<Digest> {
+        CopyCounter::new(self.names.iter().flat_map(|(id, names)| names.iter().map(move |_| *id)))
+    }
+
+    /// Returns whether a file has the content and the name of one of the test. An archive in `location`
+    /// counts as unpacked, beside itself or into a folder of its name.
+    pub(super) fn contains(&self, location: &str, id: Digest) -> bool {
+        let Some(names) = self.names.get(&id) else { return false };
+        let (folders, file) = location.rsplit_once('/').unwrap_or(("", location));
+        [false, true].into_iter().any(|has_folder| {
+            let unpacked = (folders.split('/'))
+                .filter_map(|it| archive_stem(it).map_or(Some(it), |it| has_folder.then_some(it)));
+            let path: PathBuf = unpacked.chain([file]).collect();
+            names.iter().any(|name| path.ends_with(name))
+        })
+    }
+}
