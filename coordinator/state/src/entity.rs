@@ -91,7 +91,8 @@ pub use data_trigger::{
 };
 pub use dataset::{Dataset, DatasetAlias, DatasetVersion, VersionRemoval};
 pub use deployment::{
-    Deployment, HubSnapshot, PythonEnvironment, Revision, RevisionSpec, WorkerInput,
+    Deployment, DeploymentAccess, HubSnapshot, PythonEnvironment, Revision, RevisionSpec,
+    WorkerInput,
 };
 pub use diagnosis::{HangDiagnosis, HangRecord, HangStatus, RankError, StackGroup};
 pub use drift_reference::DriftReference;

@@ -91,6 +91,7 @@ fn deployment(latch: u32, revisions: Vec<Revision>) -> Deployment {
         rolling_back_from: None,
         api_keys: None,
         keys_disabled_index: 0,
+        access: runyard_state::entity::DeploymentAccess::Undeclared,
         last_alarm_run: None,
         approval: None,
         follow_request: None,

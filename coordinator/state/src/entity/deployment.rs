@@ -41,8 +41,8 @@ pub struct Deployment {
     /// one takes over.
     #[serde(rename = "leaving", default)]
     pub rolling_back_from: Option<u32>,
-    /// The keys that requests need, or `None` if the deployment is open. Removing the last key or
-    /// the deployment does not open it.
+    /// Its own keys, or `None` if no user has asked for any. Removing the last key or the deployment
+    /// does not open it.
     #[serde(rename = "keys", default, skip_serializing_if = "Option::is_none")]
     pub api_keys: Option<BTreeMap<Name, ApiKey>>,
     /// The log index at which a user last disabled the keys, or 0. By it, gateways tell that decision
@@ -71,9 +71,39 @@ pub struct Deployment {
     /// The `priority` of the stage that last deployed, if it had its own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub priority: Option<Priority>,
+    /// Set by the stage that last deployed. A rollback does not change it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub access: DeploymentAccess,
+}
+
+/// What a deployment offers without a key, at a gateway that other hosts can reach.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DeploymentAccess {
+    /// It was last deployed before state version 9: requests and labels, until it has keys.
+    #[default]
+    Undeclared,
+    /// Nothing.
+    Private,
+    /// Requests, even if it has keys, but no labels.
+    Public,
 }
 
 impl Deployment {
+    /// Returns whether requests from other hosts need a key.
+    pub fn needs_key(&self) -> bool {
+        self.access == DeploymentAccess::Private || self.needs_key_on_loopback()
+    }
+
+    /// Returns whether requests need a key even at a gateway that only its own host can reach.
+    pub fn needs_key_on_loopback(&self) -> bool {
+        self.api_keys.is_some() && self.access != DeploymentAccess::Public
+    }
+
+    /// Returns whether labels from other hosts need a key.
+    pub fn labels_need_key(&self) -> bool {
+        self.api_keys.is_some() || self.access != DeploymentAccess::Undeclared
+    }
+
     /// Creates a deployment without revisions, which counts as removed until it has one.
     pub(crate) fn empty(project: ProjectName, name: DeploymentName) -> Self {
         Self {
@@ -94,6 +124,7 @@ impl Deployment {
             live: None,
             outage: None,
             priority: None,
+            access: DeploymentAccess::Undeclared,
         }
     }
 
