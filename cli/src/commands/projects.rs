@@ -46,7 +46,7 @@ pub(super) async fn list_in_all<T, F: Future<Output = Result<IndexedList<T>>>>(
 pub(super) fn commands_in_project(advice: &str, project: &str) -> String {
     let parts = advice.split('`').enumerate().map(|(index, part)| {
         let needs_flag =
-            index % 2 == 1 && part.starts_with("runyard ") && !part.contains("--project");
+            index % 2 == 1 && part.starts_with("runyard ") && !part.contains("--project ");
         if needs_flag { format!("{part} --project {project}") } else { part.to_owned() }
     });
     parts.collect::<Vec<_>>().join("`")

@@ -144,8 +144,7 @@ fn authorize_user(
     principal.audit_details = audit_record.details.clone();
 
     let scope = AuthzScope::Project(project.clone());
-    let authorization =
-        AuthzContext { token_id: principal.token_id.clone(), role: Some(policy.role), scope };
+    let authorization = AuthzContext::new(&principal, Some(policy.role), scope);
     authorization.authorize(&ctx.replicated.local_view().state).map_err(|status| {
         MlflowError::denied(format!(
             "{}. The tracking URI selects the project: https://HOST/mlflow/PROJECT",

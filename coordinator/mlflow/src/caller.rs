@@ -81,8 +81,7 @@ impl MlflowCaller {
         };
 
         let scope = AuthzScope::Project(self.project.clone());
-        let authorization =
-            AuthzContext { token_id: principal.token_id.clone(), role: Some(role), scope };
+        let authorization = AuthzContext::new(principal, Some(role), scope);
         authorization
             .authorize(state)
             .map_err(|status| MlflowError::denied(format!("{action}: {}", status.message())))

@@ -11,6 +11,7 @@ pub fn readable_projects(state: &State, grants: &Grants) -> BTreeMap<ProjectName
     let default_project = ProjectName::default_project();
     let mut names = state.projects_with_blobs();
     names.extend(state.ci.repositories.keys().map(|(project, _)| project));
+    names.extend(state.projects_with_keys());
     names.extend(state.quotas.keys().chain(grants.projects.keys()).chain([&default_project]));
     names.extend(state.users.values().flat_map(|user| user.grants.projects.keys()));
     if let Some(sso) = &state.sso {

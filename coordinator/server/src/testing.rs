@@ -79,6 +79,7 @@ impl TestServer {
     pub(crate) fn pass(&self) -> AuthzContext {
         AuthzContext {
             token_id: self.token_id.clone(),
+            session: None,
             role: Some(Role::Viewer),
             scope: AuthzScope::AllProjects,
         }

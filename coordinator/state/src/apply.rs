@@ -4,6 +4,7 @@ mod api_key;
 mod archive;
 mod blob_move;
 mod blocked_trigger;
+mod browser_session;
 mod ca_rotation;
 mod cancel;
 mod capture;

@@ -28,7 +28,7 @@ use serde::{Deserialize, Serialize};
 use crate::clock::EntryTimestamp;
 use crate::error::CommandError;
 use crate::state::{ApplyContext, CommandReply, State};
-use crate::version::{V1, V2, V3, V4, V5, V6, V8};
+use crate::version::{V1, V2, V3, V4, V5, V6, V8, V9};
 
 pub use access::*;
 pub use archive::*;
@@ -240,4 +240,6 @@ commands! {
     ChangeProjectKeys(ChangeProjectKeys) since V8, reserve(matches!(command.change, ApiKeyChange::Remove { .. }))
         => state.change_project_keys(ctx, command);
     RecordRequests(RecordRequests) since V8, reserve(false) => state.record_requests(command);
+    OpenBrowserSession(OpenBrowserSession) since V9, reserve(true) => state.open_browser_session(&command);
+    EndBrowserSession(EndBrowserSession) since V9, reserve(true) => Ok(state.end_browser_session(&command));
 }

@@ -171,7 +171,7 @@ pub use task_input::{ResolvedInput, ResolvedSource};
 pub use task_mlflow::{DraftChange, LoggedModelFiles, RegistryRead, RegistryUse, TaskMlflow};
 pub use test_wear::{ExampleSketch, TestUse};
 pub(crate) use test_wear::{TestWear, TestWearKey};
-pub use token::{Token, TokenKind};
+pub use token::{BrowserSession, Token, TokenKind};
 pub use trigger::{
     Approval, ConcurrencyGroup, GroupName, PullRequestOrigin, ReleaseLine, RunPolicy, RunTrigger,
     TriggerEvent,

@@ -51,6 +51,9 @@ impl State {
             self.invalidate_token(&id, |token| token.revoked = true);
         }
 
+        // A browser may have logged out after the state was saved.
+        self.end_all_browser_sessions();
+
         if self.version_allows_version_gaps() {
             self.raise_versions_floor();
         }

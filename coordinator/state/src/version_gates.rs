@@ -673,6 +673,11 @@ impl State {
         self.version >= V7
     }
 
+    /// Returns whether a browser gets a session of its own.
+    pub fn version_has_browser_sessions(&self) -> bool {
+        self.version >= V9
+    }
+
     /// Returns whether the state remembers the setups that a person has accepted.
     pub fn version_remembers_setups(&self) -> bool {
         self.version >= V9

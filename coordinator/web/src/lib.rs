@@ -1,7 +1,7 @@
 //! The web UI's endpoints and the JSON API, and the checks around every HTTP route that a browser can reach.
 //!
-//! Invariant: the state changes only through the gRPC services, which are called with the caller's
-//! own token. No user's file is served with a type that a browser would execute.
+//! Invariant: apart from logins, the state changes only through the gRPC services, which are called
+//! with the caller's own credentials. No user's file is served with a type that a browser would execute.
 
 mod api;
 mod context;
@@ -31,7 +31,7 @@ use axum::{Extension, Router, middleware};
 use runyard_requests::auth::middleware::guard_route;
 
 pub use self::context::{DynFleet, DynRuns, WebContext, WebHost};
-pub use self::login::session_cookie;
+pub use self::login::open_session;
 pub use self::previews::preview_child_main;
 
 /// Maximum request body size in bytes. Except for webhooks and RPCs, which have their own limits, the

@@ -1,27 +1,33 @@
-//! HTTP authentication: a bearer token in a header, or the same token in an `HttpOnly` cookie.
+//! HTTP authentication: a bearer token in a header, or a browser's session in an `HttpOnly` cookie.
 //!
-//! The cookie is the token itself, so every coordinator accepts it, sessions survive restarts, and
-//! revoking the token ends the session. The server stores no session data.
+//! A session is its token's ID with a secret of its own. The token's record in the replicated state
+//! holds its hash, so it survives a change of leader, has the token's rights, and ends with the token.
 
 use std::time::Instant;
 
-use axum::Json;
 use axum::extract::State;
 use axum::http::header::SET_COOKIE;
 use axum::http::{Extensions, HeaderMap, HeaderValue, StatusCode};
 use axum::response::{IntoResponse as _, Response};
+use axum::{Extension, Json};
+use runyard_replication::ReplicatedState;
 use runyard_requests::admission;
 use runyard_requests::auth::authentication;
 use runyard_requests::auth::credentials::{COOKIE_NAME, credentials};
+use runyard_requests::grpc_status::proposal_status;
 use runyard_requests::http_error::{API_VERSION, ApiError};
+use runyard_requests::proposals::propose_idempotent;
+use runyard_state::{Command, EndBrowserSession, OpenBrowserSession};
+use runyard_transport::token::UserToken;
+use runyard_types::DurationMs;
 use serde::Deserialize;
 use serde_json::json;
 use tonic::{Request, Status};
 
 use crate::context::WebContext;
 
-/// Lifetime of the cookie.
-const COOKIE_SECONDS: u32 = 12 * 3_600;
+/// Lifetime of a session that begins with a token or a one-time link.
+const SESSION_TTL: DurationMs = DurationMs(12 * 3_600_000);
 
 /// The body of a login request, which has one of the two fields.
 #[derive(Deserialize)]
@@ -46,7 +52,7 @@ pub(crate) fn authenticated_request<T>(
     Ok(request)
 }
 
-/// Validates a token, or the token behind a one-time code, and sets it as the session cookie.
+/// Validates a token, or the token behind a one-time code, and opens a session with it.
 pub(crate) async fn login(
     State(ctx): State<WebContext>,
     extensions: Extensions,
@@ -58,14 +64,15 @@ pub(crate) async fn login(
         _ => return Err(Status::invalid_argument("send either `token` or `code`").into()),
     };
 
-    let token = token.trim();
-    let user = authentication::authenticate_with_rate_limit(
-        &ctx.auth,
-        &extensions,
-        &format!("Bearer {token}"),
-    )?;
+    let bearer = format!("Bearer {}", token.trim());
+    let user = authentication::authenticate_with_rate_limit(&ctx.auth, &extensions, &bearer)?;
+    user.require_own_token()?;
+    let token = token.parse().map_err(|_| Status::unauthenticated("the token is malformed"))?;
+    let cookie = open_session(&ctx.replicated, token, SESSION_TTL).await?;
+
     let body = Json(json!({ "api_version": API_VERSION, "principal": user.name }));
-    Ok(([(SET_COOKIE, session_cookie(token, COOKIE_SECONDS)?)], body).into_response())
+    // The audit log reads the user from the extension.
+    Ok(([(SET_COOKIE, cookie)], Extension(user), body).into_response())
 }
 
 /// Returns the token behind a one-time code. Invalid codes are rate-limited like invalid tokens.
@@ -82,13 +89,42 @@ fn redeem(ctx: &WebContext, extensions: &Extensions, code: &str) -> Result<Strin
     Ok(token.expose())
 }
 
-/// Clears the session cookie. The token itself stays valid.
-pub(crate) async fn logout() -> Result<Response, ApiError> {
+/// Opens a session with `token`, which the caller has verified, and returns its `Set-Cookie` value.
+pub async fn open_session(
+    replicated: &ReplicatedState,
+    token: UserToken,
+    ttl: DurationMs,
+) -> Result<HeaderValue, Status> {
+    // Until `cluster finalize`, the next leader may be a coordinator that accepts only the token.
+    if !replicated.local_view().state.version_has_browser_sessions() {
+        return session_cookie(&token.expose(), ttl.0 / 1_000);
+    }
+
+    let session = UserToken { id: token.id, secret: UserToken::generate().secret };
+    let open = OpenBrowserSession { token_id: session.id.to_string(), hash: session.hash(), ttl };
+    propose_idempotent(replicated, None, Command::OpenBrowserSession(open)).await?;
+    session_cookie(&session.expose(), ttl.0 / 1_000)
+}
+
+/// Ends the browser's session and clears its cookie. The token stays valid.
+pub(crate) async fn logout(
+    State(ctx): State<WebContext>,
+    headers: HeaderMap,
+) -> Result<Response, ApiError> {
+    let session = credentials(&headers).ok().and_then(|it| UserToken::from_authorization(&it));
+    if let Some(session) = session {
+        let end = EndBrowserSession { token_id: session.id.to_string(), hash: session.hash() };
+        let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
+        // Anyone can call this route, so only a session that exists causes a write.
+        let token = view.state.tokens.get(&end.token_id);
+        if token.is_some_and(|token| token.sessions.iter().any(|it| it.hash == end.hash)) {
+            propose_idempotent(&ctx.replicated, None, Command::EndBrowserSession(end)).await?;
+        }
+    }
     Ok((StatusCode::NO_CONTENT, [(SET_COOKIE, session_cookie("", 0)?)]).into_response())
 }
 
-/// Returns the `Set-Cookie` value that logs a browser in with `token`.
-pub fn session_cookie(token: &str, seconds: u32) -> Result<HeaderValue, Status> {
+fn session_cookie(token: &str, seconds: u64) -> Result<HeaderValue, Status> {
     let text = format!(
         "{COOKIE_NAME}={token}; Path=/; Max-Age={seconds}; Secure; HttpOnly; SameSite=Strict"
     );

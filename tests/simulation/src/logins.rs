@@ -2,7 +2,8 @@
 
 use runyard_state::entity::{Role, SsoSettings};
 use runyard_state::{
-    ChangeSso, Command, Grant, IssueMlflowToken, RecordSsoLogin, SsoChange, State,
+    ChangeSso, Command, EndBrowserSession, Grant, IssueMlflowToken, OpenBrowserSession,
+    RecordSsoLogin, SsoChange, State,
 };
 use runyard_types::{Digest, DurationMs, ProjectName};
 
@@ -15,7 +16,7 @@ const GROUPS: [&str; 2] = ["ml", "ops"];
 /// Builds a random step of single sign-on.
 pub(crate) fn use_sso(state: &State, now: u64, random: &mut SimRng) -> Option<Command> {
     let group = (*random.pick(&GROUPS)?).to_owned();
-    let change = match (&state.sso, random.below(10)) {
+    let change = match (&state.sso, random.below(12)) {
         (None, _) | (_, 0) => SsoChange::Set(Box::new(SsoSettings {
             issuer: (*random.pick(&ISSUERS)?).to_owned(),
             client_id: "runyard".to_owned(),
@@ -45,6 +46,20 @@ pub(crate) fn use_sso(state: &State, now: u64, random: &mut SimRng) -> Option<Co
                 ttl: DurationMs(60_000),
                 principal: random.pick(&Vec::from_iter(state.tokens.keys().cloned()))?.clone(),
             }));
+        }
+        (_, 10 | 11) => {
+            let token = *random.pick(&Vec::from_iter(state.tokens.values()))?;
+            let token_id = token.id.clone();
+            return Some(match token.sessions.first().filter(|_| random.chance(500)) {
+                Some(session) => {
+                    Command::EndBrowserSession(EndBrowserSession { token_id, hash: session.hash })
+                }
+                None => Command::OpenBrowserSession(OpenBrowserSession {
+                    token_id,
+                    hash: Digest::of(&now.to_le_bytes()),
+                    ttl: DurationMs(60_000),
+                }),
+            });
         }
         (Some(sso), _) => {
             return Some(Command::RecordSsoLogin(Box::new(RecordSsoLogin {

@@ -5,7 +5,7 @@ use runyard_state::State;
 use runyard_state::entity::{Grants, Token, TokenKind};
 use runyard_transport::RequestKey;
 use runyard_transport::token::{TokenPurpose, UserToken, verify};
-use runyard_types::NodeName;
+use runyard_types::{Digest, NodeName};
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Extensions, Request, Status};
 
@@ -20,12 +20,26 @@ pub struct Principal {
     pub name: String,
     /// The token's ID.
     pub token_id: String,
+    /// The hash of the browser session that was presented instead of the token's own secret.
+    pub session: Option<Digest>,
     /// The token's permissions.
     pub grants: Grants,
     /// Lets the handler add details to the audit record.
     pub audit_details: AuditDetails,
     /// The request's idempotency key, if any.
     pub idempotency_key: Option<RequestKey>,
+}
+
+impl Principal {
+    /// Refuses a browser session, which must not obtain anything that outlasts it.
+    pub fn require_own_token(&self) -> Result<(), Status> {
+        if self.session.is_some() {
+            return Err(Status::unauthenticated(
+                "a browser's session works only in the web UI; use a token",
+            ));
+        }
+        Ok(())
+    }
 }
 
 /// Returns the current permissions of the token with ID `token`. Used by streaming responses,
@@ -70,7 +84,8 @@ pub fn authenticate_for_mlflow(
     extensions: &Extensions,
     header: &str,
 ) -> Result<Principal, Status> {
-    rate_limited(ctx, extensions, header, authenticate_any_token).map_err(|status| {
+    let principal = rate_limited(ctx, extensions, header, authenticate_any_token);
+    principal.and_then(|it| it.require_own_token().map(|()| it)).map_err(|status| {
         if status.code() != Code::Unauthenticated {
             return status;
         }
@@ -129,12 +144,13 @@ fn authenticate_any_token(state: &State, header: &str) -> Result<Principal, Stat
     };
 
     let token = UserToken::from_authorization(header).ok_or_else(invalid_token)?;
-    let stored_token = verify_token(state, &token)
-        .filter(|stored_token| authorization::is_token_valid(state, stored_token));
-    let stored_token = stored_token.ok_or_else(invalid_token)?;
+    let (stored_token, session) = verify_token(state, &token)
+        .filter(|(stored, session)| authorization::is_token_valid(state, stored, *session))
+        .ok_or_else(invalid_token)?;
     Ok(Principal {
         name: stored_token.name.clone(),
         token_id: stored_token.id.clone(),
+        session,
         grants: state.grants_of(stored_token),
         audit_details: AuditDetails::default(),
         idempotency_key: None,
@@ -142,10 +158,12 @@ fn authenticate_any_token(state: &State, header: &str) -> Result<Principal, Stat
 }
 
 /// Returns the stored user token with this ID and secret, even if it has expired or been revoked.
-fn verify_token<'a>(state: &'a State, token: &UserToken) -> Option<&'a Token> {
-    let stored_token = state.tokens.get(token.id.as_str())?;
-    let secret_matches = verify(TokenPurpose::User, &token.id, &token.secret, &stored_token.hash);
-    (stored_token.kind == TokenKind::User && secret_matches).then_some(stored_token)
+/// If the secret is that of a browser session, also returns the session's hash.
+fn verify_token<'a>(state: &'a State, token: &UserToken) -> Option<(&'a Token, Option<Digest>)> {
+    let stored = state.tokens.get(token.id.as_str()).filter(|it| it.kind == TokenKind::User)?;
+    let has_secret = |hash: &Digest| verify(TokenPurpose::User, &token.id, &token.secret, hash);
+    let session = stored.sessions.iter().map(|session| session.hash).find(has_secret);
+    (session.is_some() || has_secret(&stored.hash)).then_some((stored, session))
 }
 
 /// Returns the error for an agent whose certificate expired while its connection was open.

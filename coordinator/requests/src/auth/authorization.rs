@@ -5,7 +5,7 @@ use runyard_state::entity::{Grants, Role, Token, User};
 use runyard_state::{Event, EventKind, State};
 use runyard_support::wall_ms;
 use runyard_transport::refusal::RefusalKind;
-use runyard_types::{DatasetName, ProjectName};
+use runyard_types::{DatasetName, Digest, ProjectName};
 use tonic::Status;
 
 use super::authentication::Principal;
@@ -45,15 +45,21 @@ impl std::fmt::Display for AuthzScope {
 pub struct AuthzContext {
     /// The ID of the token, whose secret has been verified.
     pub token_id: String,
+    /// The hash of the browser session with which the request came, if any.
+    pub session: Option<Digest>,
     /// The required role; `None` accepts any valid token.
     pub role: Option<Role>,
     pub scope: AuthzScope,
 }
 
 /// Returns whether a user token is currently valid: not revoked, not expired, and its user enabled.
-pub(super) fn is_token_valid(state: &State, token: &Token) -> bool {
+/// With the hash of a `session`, that must be valid too.
+pub(super) fn is_token_valid(state: &State, token: &Token, session: Option<Digest>) -> bool {
     let now_ms = wall_ms();
+    let is_open =
+        |hash: Digest| token.sessions.iter().any(|it| it.hash == hash && it.expires_at.0 > now_ms);
     !token.revoked
+        && session.is_none_or(is_open)
         && token.expires_at.is_none_or(|expires_at| expires_at.0 > now_ms)
         && state.users.get(&token.name).is_some_and(|user| !user.disabled)
 }
@@ -68,19 +74,25 @@ pub(super) fn renewal_hint(state: &State) -> &'static str {
 }
 
 impl AuthzContext {
+    /// Returns the requirement that `principal` has `role` in `scope`.
+    pub fn new(principal: &Principal, role: Option<Role>, scope: AuthzScope) -> Self {
+        Self { token_id: principal.token_id.clone(), session: principal.session, role, scope }
+    }
+
     /// Checks that the request may start or continue.
     ///
     /// # Errors
     /// `Unauthenticated` if the token is no longer valid; `PermissionDenied` if it lacks the
     /// required role.
     pub fn authorize(&self, state: &State) -> Result<(), Status> {
-        let token = state.tokens.get(&self.token_id).filter(|token| is_token_valid(state, token));
-        let token = token.ok_or_else(|| {
-            Status::unauthenticated(format!(
-                "the token was revoked or expired during the request; {}",
-                renewal_hint(state)
-            ))
-        })?;
+        let token = state.tokens.get(&self.token_id);
+        let token =
+            token.filter(|token| is_token_valid(state, token, self.session)).ok_or_else(|| {
+                Status::unauthenticated(format!(
+                    "the token was revoked or expired during the request; {}",
+                    renewal_hint(state)
+                ))
+            })?;
 
         match self.role {
             Some(role) if self.scope.role(&state.grants_of(token)) < Some(role) => {
@@ -189,7 +201,7 @@ pub fn require_project_role(
     role: Role,
 ) -> Result<(), Status> {
     let scope = AuthzScope::Project(project.clone());
-    AuthzContext { token_id: principal.token_id.clone(), role: Some(role), scope }.authorize(state)
+    AuthzContext::new(principal, Some(role), scope).authorize(state)
 }
 
 /// Checks that the caller may add a version to a dataset. That requires the operator role if the

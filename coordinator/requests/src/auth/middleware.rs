@@ -7,8 +7,8 @@ use std::time::Instant;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::{Query, Request, State};
-use axum::http::header::{AUTHORIZATION, COOKIE, SET_COOKIE, USER_AGENT};
-use axum::http::{Extensions, HeaderMap, Response, StatusCode, Uri};
+use axum::http::header::{AUTHORIZATION, USER_AGENT};
+use axum::http::{Extensions, Response, StatusCode, Uri};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::routing::{MethodRouter, any};
 use bytes::Bytes;
@@ -19,7 +19,7 @@ use serde::Deserialize;
 use tokio::sync::OwnedSemaphorePermit;
 use tonic::{Code, Status};
 
-use super::authentication::{self, Principal, authenticate_header};
+use super::authentication::{self, Principal};
 use super::authorization::{AuthzContext, AuthzScope};
 use super::captured_reads::{self, ReadRequest};
 use super::context::AuthContext;
@@ -185,9 +185,8 @@ async fn guard_http_request(
         return response;
     }
 
-    // A handler that logs a user in names the user in an extension or sets the login cookie.
-    let named_user = response.extensions().get::<Principal>().cloned();
-    if let Some(principal) = named_user.or_else(|| login_cookie_user(&ctx, response.headers())) {
+    // A handler that logs a user in names the user in an extension.
+    if let Some(principal) = response.extensions().get::<Principal>().cloned() {
         audit_record.user = principal.name;
         audit_record.token_id = principal.token_id;
     }
@@ -197,17 +196,6 @@ async fn guard_http_request(
     };
     audit_record.finish(&ctx.audit, &outcome);
     response
-}
-
-/// Returns the user whose login cookie this response sets, if any.
-fn login_cookie_user(ctx: &AuthContext, headers: &HeaderMap) -> Option<Principal> {
-    let mut request_headers = HeaderMap::new();
-    request_headers.insert(COOKIE, headers.get(SET_COOKIE)?.clone());
-    authenticate_header(
-        &ctx.replicated.local_view().state,
-        &credentials::credentials(&request_headers).ok()?,
-    )
-    .ok()
 }
 
 fn is_agent(extensions: &Extensions) -> bool {
@@ -272,6 +260,9 @@ async fn authorize_rpc_user(
     let principal =
         authentication::authenticate_with_rate_limit(ctx, request.extensions(), header)?;
     audit_record.user.clone_from(&principal.name);
+    if !policy.allows_browser {
+        principal.require_own_token()?;
+    }
 
     let mut scope = AuthzScope::AnyProject;
     let mut message = Bytes::new();
@@ -312,7 +303,7 @@ async fn authorize_rpc_user(
         scope = AuthzScope::AllProjects;
     }
 
-    let authz = authorize(ctx, principal.token_id, required, scope, audit_record)?;
+    let authz = authorize(ctx, &principal, required, scope, audit_record)?;
     captured_reads::audit(ctx, policy, ReadRequest::Rpc(&message), audit_record);
     Ok(StreamOwner::User(authz))
 }
@@ -327,7 +318,15 @@ fn authorize_http_user(
     let header = credentials::credentials(request.headers())?;
     let principal =
         authentication::authenticate_with_rate_limit(ctx, request.extensions(), &header)?;
-    audit_record.user = principal.name;
+    audit_record.user.clone_from(&principal.name);
+
+    // Log out could not end a cookie that holds the token itself.
+    if principal.session.is_none()
+        && !request.headers().contains_key(AUTHORIZATION)
+        && ctx.replicated.local_view().state.version_has_browser_sessions()
+    {
+        return Err(Status::unauthenticated("the cookie is not a session; log in again"));
+    }
 
     let scope = match required.scope {
         RoleScope::Project | RoleScope::ProjectOrAll(_) => {
@@ -336,13 +335,13 @@ fn authorize_http_user(
         RoleScope::AllProjects => AuthzScope::AllProjects,
         RoleScope::AnyProject => AuthzScope::AnyProject,
     };
-    authorize(ctx, principal.token_id, required, scope, audit_record)
+    authorize(ctx, &principal, required, scope, audit_record)
 }
 
-/// Checks that `token_id` has the required role in `scope`, and fills in the audit record.
+/// Checks that `principal` has the required role in `scope`, and fills in the audit record.
 fn authorize(
     ctx: &AuthContext,
-    token_id: String,
+    principal: &Principal,
     required: RequiredRole,
     scope: AuthzScope,
     audit_record: &mut PendingAuditRecord,
@@ -350,9 +349,9 @@ fn authorize(
     if let AuthzScope::Project(project) = &scope {
         audit_record.project = project.to_string();
     }
-    audit_record.token_id.clone_from(&token_id);
+    audit_record.token_id.clone_from(&principal.token_id);
 
-    let authz = AuthzContext { token_id, role: required.role, scope };
+    let authz = AuthzContext::new(principal, required.role, scope);
     authz.authorize(&ctx.replicated.local_view().state)?;
     audit_record.is_authorized = true;
     Ok(authz)

@@ -260,8 +260,7 @@ fn require_admin(
     project: Option<&ProjectName>,
 ) -> Result<(), Status> {
     let scope = project.cloned().map_or(AuthzScope::AllProjects, AuthzScope::Project);
-    AuthzContext { token_id: principal.token_id.clone(), role: Some(Role::Admin), scope }
-        .authorize(state)
+    AuthzContext::new(principal, Some(Role::Admin), scope).authorize(state)
 }
 
 /// Returns whether `token` is one of the caller's MLflow tokens, and permits no more than the token

@@ -27,7 +27,7 @@ use runyard_transport::FairLimiter;
 use runyard_transport::retry::busy_status;
 use runyard_transport::token::UserToken;
 use runyard_types::Digest;
-use runyard_web::{HttpRoute, session_cookie};
+use runyard_web::{HttpRoute, open_session};
 use serde::Deserialize;
 use serde_json::json;
 use tonic::Status;
@@ -127,7 +127,7 @@ struct CallbackQuery {
     error_description: String,
 }
 
-/// Verifies the provider's answer, and gives the token to the browser or a code for it to the CLI's user.
+/// Verifies the provider's answer, and gives a session to the browser or a code for the token to the CLI's user.
 async fn finish(
     ctx: &ServerContext,
     stored: &Sso,
@@ -174,8 +174,8 @@ async fn finish(
     } else {
         let next = hex::decode(next).ok().and_then(|next| String::from_utf8(next).ok());
         let mut response = redirect(&format!("/{}", own_page(&next.unwrap_or_default())))?;
-        let seconds = u32::try_from(stored.settings.login_ttl.0 / 1_000).unwrap_or(u32::MAX);
-        response.headers_mut().append(SET_COOKIE, session_cookie(&token.expose(), seconds)?);
+        let cookie = open_session(&ctx.replicated, token, stored.settings.login_ttl).await?;
+        response.headers_mut().append(SET_COOKIE, cookie);
         response
     };
     response.headers_mut().append(SET_COOKIE, pending_cookie("", 0)?);

@@ -77,6 +77,11 @@ impl State {
         self.project_keys.get(project).into_iter().flat_map(|keys| keys.iter())
     }
 
+    /// Returns the projects that have project-wide keys.
+    pub fn projects_with_keys(&self) -> impl Iterator<Item = &ProjectName> {
+        self.project_keys.keys()
+    }
+
     pub(crate) fn change_api_keys(
         &mut self,
         ctx: &mut ApplyContext,

@@ -59,6 +59,7 @@ impl State {
             invalidated_at: None,
             is_issued_on_request: false,
             mlflow_parent: None,
+            sessions: Vec::new(),
             role: None,
             project: None,
             binding: JoinBinding::default(),

@@ -101,6 +101,22 @@ pub struct IssueMlflowToken {
     pub principal: String,
 }
 
+/// Logs a browser in with a user token.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OpenBrowserSession {
+    pub token_id: String,
+    /// The hash of the session's own secret.
+    pub hash: Digest,
+    pub ttl: DurationMs,
+}
+
+/// Logs a browser out.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EndBrowserSession {
+    pub token_id: String,
+    pub hash: Digest,
+}
+
 /// Creates or updates a project secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetSecret {

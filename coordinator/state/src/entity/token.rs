@@ -42,6 +42,17 @@ pub struct Token {
     /// For a token that only the MLflow API accepts: the ID of the token with which it was created.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mlflow_parent: Option<String>,
+    /// The browsers that are logged in with this user token, oldest first. Some may have expired.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub sessions: Vec<BrowserSession>,
+}
+
+/// A further secret of a user token, which a browser holds instead of the token's own.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BrowserSession {
+    /// The hash of the secret. It names no blob.
+    pub hash: Digest,
+    pub expires_at: TimestampMs,
 }
 
 impl Token {

@@ -1,4 +1,4 @@
-//! Finds the triggers and runs that act for a user who lacks the role for them, or is being removed.
+//! Finds the triggers, runs and API keys of a user who lacks the role for them, or is being removed.
 
 use runyard_pipeline::{Pipeline, StageKind};
 use runyard_proto::v1::Dependent;
@@ -62,7 +62,33 @@ impl DependentSearch<'_> {
                 }
             }
         }
+
+        if lacks(Role::Operator) {
+            found.extend(self.api_keys_of(user));
+        }
         found
+    }
+
+    /// Returns the keys that `user` made. They stay valid, because clients in production may use them.
+    fn api_keys_of(&self, user: &str) -> Vec<Dependent> {
+        let project_wide = self.state.project_keys(self.project).map(|key| (None, key));
+        let deployments = self.state.deployments.values().filter(|it| it.project == *self.project);
+        let of_deployments = deployments
+            .flat_map(|it| it.api_keys.iter().flatten().map(move |key| (Some(&it.name), key)));
+
+        let keys = of_deployments.chain(project_wide).filter(|(_, (_, key))| key.principal == user);
+        keys.map(|(deployment, (name, _))| {
+            let (target, argument) = match deployment {
+                Some(deployment) => (format!("deployment {deployment}"), deployment.as_str()),
+                None => ("all deployments".to_owned(), "--project-wide"),
+            };
+            self.dependent(
+                &format!("API key {name}"),
+                &format!("was made by {user}, and still works for {target}"),
+                &format!("revoke it with `runyard deploy keys rm {argument} {name}`"),
+            )
+        })
+        .collect()
     }
 }
 

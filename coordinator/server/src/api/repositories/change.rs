@@ -117,9 +117,7 @@ fn authorize_url(state: &State, principal: &Principal, url: &str) -> Result<(), 
         return Ok(());
     }
 
-    let token = principal.token_id.clone();
-    let requirement =
-        AuthzContext { token_id: token, role: Some(Role::Admin), scope: AuthzScope::AllProjects };
+    let requirement = AuthzContext::new(principal, Some(Role::Admin), AuthzScope::AllProjects);
     requirement.authorize(state).map_err(|refusal| {
         let message = format!("cannot use a path on the coordinator: {}", refusal.message());
         Status::new(refusal.code(), message)

@@ -99,7 +99,8 @@ pub(super) fn authorize(
 
     let role = if is_owner { Role::Submitter } else { Role::Operator };
     let scope = authorization::AuthzScope::Project(task.project.clone());
-    let requirement = AuthzContext { token_id: token_id.to_owned(), role: Some(role), scope };
+    let requirement =
+        AuthzContext { token_id: token_id.to_owned(), session: None, role: Some(role), scope };
     requirement.authorize(state).map_err(|status| {
         if is_owner {
             return status;
