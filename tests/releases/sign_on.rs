@@ -30,7 +30,9 @@ pub(crate) fn assert_unmapped_group_ends_login(cluster: &RecordedCluster) {
 /// Ada has a new name at the provider, so only her recorded issuer and subject identify her.
 pub(crate) fn assert_new_login_finds_recorded_user(cluster: &RecordedCluster) {
     let mut login = Command::new(runyard_testkit::python3());
-    login.args([PROVIDER, &cluster.address]).arg(cluster.path("ca.pem"));
+    login
+        .args([PROVIDER, env!("CARGO_BIN_EXE_runyard"), &cluster.address])
+        .arg(cluster.path("ca.pem"));
     login.args(["subject-ada", "lovelace", "ml"]);
 
     // Another test may have the provider's fixed port for a moment.

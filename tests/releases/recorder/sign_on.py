@@ -23,6 +23,6 @@ def after_snapshot(cluster: Cluster) -> None:
 
 
 def save_login(cluster: Cluster, name: str, group: str) -> None:
-    token = log_in(cluster.address, str(ROOT / "ca.pem"), f"subject-{name}", name, group)
+    token = log_in(str(ROOT / "runyard"), cluster.address, str(ROOT / "ca.pem"), f"subject-{name}", name, group)
     (ROOT / "logins").mkdir(exist_ok=True)
     (ROOT / "logins" / name).write_text(token)

@@ -2,6 +2,7 @@
 
 mod actions;
 mod browser;
+mod sessions;
 mod sse;
 mod static_files;
 mod user_files;
@@ -15,13 +16,22 @@ use http_body_util::BodyExt as _;
 use runyard_consensus::PeerId;
 use runyard_history::read_model_updater;
 use runyard_testkit::{scaled_timeout, wait_for_async};
-use runyard_types::NodeName;
+use runyard_types::{DurationMs, NodeName};
 use tokio_util::sync::CancellationToken;
 
 use super::metrics::{self, MetricsQuery};
 use crate::testing::{HOST, TestResponse, TestServer, coordinator};
 
+const HOUR: DurationMs = DurationMs(3_600_000);
 const EVIL: &str = "<script>alert(1)</script><img src=x onerror=alert(2)>";
+
+/// Logs a browser in with the server's token, and returns its cookie.
+async fn session_cookie(server: &TestServer, ttl: DurationMs) -> String {
+    let token = server.token.parse().expect("a token");
+    let cookie = runyard_web::open_session(&server.ctx.replicated, token, ttl).await;
+    let cookie = cookie.expect("a session");
+    cookie.to_str().expect("text").split(';').next().expect("a cookie").to_owned()
+}
 
 /// Builds a request that a page from `origin` could make a logged-in browser send.
 fn browser(
@@ -78,7 +88,7 @@ async fn a33_hostile_names_are_served_as_json_with_strict_csp() {
 #[tokio::test]
 async fn a34_foreign_hosts_and_origins_are_refused_even_with_the_cookie() {
     let stage = TestServer::new().await;
-    let cookie = format!("__Host-runyard={}", stage.token);
+    let cookie = session_cookie(&stage, HOUR).await;
     let ask = async |method, path, host, origin| {
         TestResponse::of(stage.send(browser(method, path, host, origin, &cookie)).await)
             .await
@@ -135,7 +145,7 @@ async fn a34_login_sets_http_only_same_site_cookie() {
     let cookie = answer.header("set-cookie").to_owned();
     let mut parts = cookie.split("; ");
     let pair = parts.next().expect("the cookie").to_owned();
-    assert!(pair.starts_with("__Host-runyard="), "{pair}");
+    assert!(pair.starts_with("__Host-runyard=") && !pair.contains(&stage.token), "{pair}");
     let flags: BTreeSet<_> = parts.collect();
     assert_eq!(
         flags,
@@ -154,8 +164,7 @@ async fn a34_login_sets_http_only_same_site_cookie() {
     )
     .await;
     assert!(out.header("set-cookie").starts_with("__Host-runyard=; Path=/; Max-Age=0;"), "{out:?}");
-    stage.revoke().await;
-    assert_eq!(status(&pair).await, 401, "a revoked token ends the session");
+    assert_eq!(status(&pair).await, 401, "a copy of the cookie is worthless");
 }
 
 #[tokio::test]
@@ -242,7 +251,7 @@ async fn event_stream_sends_numbered_events_and_ends_on_token_revocation() {
     stage.submit(EVIL).await;
     let request = Request::get("/api/v1/events/stream")
         .header("host", HOST)
-        .header("cookie", format!("__Host-runyard={}", stage.token))
+        .header("cookie", session_cookie(&stage, HOUR).await)
         .header("last-event-id", format!("{from}.{}", u32::MAX));
     let response = stage.send(request.body(Body::empty()).expect("a request")).await;
     assert_eq!(response.headers()["content-type"], "text/event-stream");

@@ -3,8 +3,8 @@
 use runyard_state::entity::{Ciphertext, Role, Run, SsoClientSecret, SsoSettings, TokenKind};
 use runyard_state::{
     AddModelVersion, ChangeSso, Command, CreateToken, Grant, IssueMlflowToken, IssueToken,
-    RecordSsoLogin, RemoveUser, RevokeToken, STATE_VERSION, SetEncryptionKey, SetUser, SetVersion,
-    SsoChange, State, VersionContent,
+    OpenBrowserSession, RecordSsoLogin, RemoveUser, RevokeToken, STATE_VERSION, SetEncryptionKey,
+    SetUser, SetVersion, SsoChange, State, VersionContent,
 };
 use runyard_types::{Digest, DurationMs, decode, encode};
 
@@ -310,4 +310,26 @@ fn mlflow_token_survives_further_logins_but_no_revocation() {
     assert!(!env.state.tokens["laptop"].revoked);
     log_in(&mut env, "1", "bo", &[]);
     assert!(env.state.tokens["laptop"].revoked);
+}
+
+#[test]
+fn browser_sessions_are_bounded_and_end_at_a_restore() {
+    let mut env = cluster();
+    let open = |number: u8| {
+        let (token_id, hash, ttl) = ("root".into(), Digest::of(&[number]), DurationMs(HOUR_MS));
+        Command::OpenBrowserSession(OpenBrowserSession { token_id, hash, ttl })
+    };
+    let count = |state: &State| state.tokens.get("root").expect("a token").sessions.len();
+    for number in 0..70 {
+        env.ok(open(number));
+    }
+    env.restart();
+    assert_eq!((count(&env.state), env.state.tokens.size()), (64, 1));
+
+    env.pass(HOUR_MS);
+    env.ok(open(70));
+    assert_eq!(count(&env.state), 1);
+    let mut restored = env.state.clone();
+    restored.rebootstrap(None);
+    assert_eq!(count(&restored), 0);
 }

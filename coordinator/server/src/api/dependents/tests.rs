@@ -1,10 +1,11 @@
 //! Tests what is said to depend on a secret or a user.
 
 use runyard_ci::repositories::monitor::RepositoryMonitor;
-use runyard_state::DataTriggerChange;
 use runyard_state::entity::{RevisionState, SubmittedFile, TriggerDeclaration};
+use runyard_state::{ApiKeyChange, ChangeApiKeys, ChangeProjectKeys, Command, DataTriggerChange};
 use runyard_test_state::StateFixture;
 use runyard_test_state::deployments::{change_deployment, serving_fixture};
+use runyard_types::Digest;
 
 use super::*;
 
@@ -107,6 +108,44 @@ fn only_what_needs_a_lost_role_depends_on_a_user() {
     assert_eq!(subjects(&env, "ann", false), all[..2]);
     env.submitter(Role::Operator, true);
     assert_eq!(subjects(&env, "ann", false), all);
+}
+
+#[test]
+fn api_keys_of_a_disabled_user_are_named_with_their_revocation() {
+    let (mut env, project) = (serving_fixture(), ProjectName::default_project());
+    let add = |name: &str| ApiKeyChange::Add {
+        name: name.parse().expect("a name"),
+        hash: Digest::of(name.as_bytes()),
+        rate: None,
+        before_deploy: false,
+    };
+    for (name, principal) in [("notebook", "ann"), ("shop", "ada")] {
+        env.ok(Command::ChangeApiKeys(ChangeApiKeys {
+            project: project.clone(),
+            deployment: "digits".parse().expect("a name"),
+            change: add(name),
+            principal: principal.into(),
+        }));
+    }
+    let wide =
+        ChangeProjectKeys { project: project.clone(), change: add("all"), principal: "ann".into() };
+    env.ok(Command::ChangeProjectKeys(wide));
+    let remedies = |env: &StateFixture| -> Vec<String> {
+        let search = DependentSearch { state: &env.state, project: &project, is_removal: false };
+        let keys = search.of_user("ann").into_iter().filter(|it| it.subject.starts_with("API key"));
+        keys.map(|it| it.remedy).collect()
+    };
+
+    env.submitter(Role::Operator, false);
+    assert!(remedies(&env).is_empty());
+    env.submitter(Role::Operator, true);
+    assert_eq!(
+        remedies(&env),
+        [
+            "revoke it with `runyard deploy keys rm digits notebook`",
+            "revoke it with `runyard deploy keys rm --project-wide all`"
+        ]
+    );
 }
 
 #[test]

@@ -113,7 +113,7 @@ async fn a34_another_site_cannot_make_a_browser_act() {
     let browser = TestBrowser::new(TestServer::new().await);
     let (run, token) = (browser.server.submit("a change").await, &browser.server.token);
     let (body, own) = (json!({ "run": run }), "https://gpu.example:7443");
-    let cookie = format!("__Host-runyard={token}");
+    let cookie = session_cookie(&browser.server, HOUR).await;
     for (method, headers, status) in [
         (
             "POST",

@@ -61,12 +61,12 @@ impl TestBrowser {
         self.router.clone().oneshot(request.expect("a request")).await.expect("it answers")
     }
 
-    /// Posts JSON from the web UI's origin, with `token` in the cookie.
+    /// Posts JSON from the web UI's origin, with the rights of `token`.
     pub(super) async fn post(&self, path: &str, token: &str, body: &Value) -> TestResponse {
         let request = Request::post(path)
             .header("origin", format!("https://{HOST}"))
             .header("content-type", "application/json")
-            .header("cookie", format!("__Host-runyard={token}"));
+            .header("authorization", format!("Bearer {token}"));
         TestResponse::of(self.send(request, body.to_string()).await).await
     }
 
