@@ -25,6 +25,8 @@ pub(crate) struct CoordinatorClient {
     /// The address at which other nodes reach this one. Each session sets it before its hello, so it is
     /// empty only while no worker can start.
     pub(crate) node_address: watch::Sender<String>,
+    /// The keys that the replicas' relays accept. Each desired set replaces them.
+    pub(crate) relay_clients: watch::Sender<Option<Vec<String>>>,
 }
 
 impl CoordinatorClient {
@@ -36,6 +38,7 @@ impl CoordinatorClient {
             prefetches: PrefetchQueue::new(),
             connected: watch::Sender::new(false),
             node_address: watch::Sender::default(),
+            relay_clients: watch::Sender::default(),
         }
     }
 

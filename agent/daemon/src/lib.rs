@@ -92,7 +92,7 @@ pub fn join_agent_cgroup() {
     let _ = runyard_runtime::cgroup::CgroupLayout::detect();
 }
 
-/// Runs as a zygote, shim, exec helper or GPU driver helper if the command line selects one;
+/// Runs as a zygote, shim, exec helper, relay or GPU driver helper if the command line selects one;
 /// otherwise returns.
 ///
 /// The binary's `main` must call this first: before it parses arguments, creates a runtime or
@@ -100,4 +100,5 @@ pub fn join_agent_cgroup() {
 pub fn dispatch() {
     runyard_runtime::dispatch();
     runyard_devices::dispatch();
+    worker::dispatch_relay();
 }

@@ -12,8 +12,8 @@ use runyard_agent_core::{AgentCore, CoreInput, RecoveredWorker};
 use runyard_devices::{DeviceManager, FIRST_POLL_TIMEOUT};
 use runyard_gateway::{Gateway, GatewayOptions};
 use runyard_runtime::container::ExecProcesses;
-use runyard_transport::ClusterTarget;
 use runyard_transport::task::blocking;
+use runyard_transport::{ClusterTarget, NodeTls};
 use tokio::net::TcpListener;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;
@@ -87,8 +87,11 @@ pub async fn run(config: AgentConfig, stop: CancellationToken) -> Result<(), Age
     persisted.save(&paths)?;
     let target = ClusterTarget::for_agent(&addresses, &identity)?;
 
+    let node_tls = NodeTls::new(&identity)
+        .map_err(AgentError::io("use the key in", &paths.identity_file()))?;
+
     // First, because it serves from its stored routes and needs nothing that follows.
-    let gateway = start_gateway(&config, &paths, tls.as_ref()).await?.map(Arc::new);
+    let gateway = start_gateway(&config, &paths, tls.as_ref(), node_tls).await?.map(Arc::new);
     let host = blocking({
         let (config, paths) = (config.clone(), paths.clone());
         move || HostServices::open(&config, &paths)
@@ -217,7 +220,7 @@ fn start_services(
     if let Some(uploader) = &agent.usage_uploader {
         tasks.spawn_io("usage-upload", Arc::clone(uploader).run());
     }
-    tasks.spawn("loopback-replicas", worker::stop_loopback_replicas(agent.worker_context()));
+    tasks.spawn("relays", worker::run_relays(agent.worker_context()));
     tasks.spawn("input-prefetch", crate::input_prefetch::run(agent.worker_context()));
     tasks.spawn_io("mlflow", mlflow::serve(agent.mlflow_context(), mlflow_listener));
 
@@ -232,6 +235,7 @@ async fn start_gateway(
     config: &AgentConfig,
     paths: &AgentPaths,
     tls: Option<&GatewayTls>,
+    node_tls: NodeTls,
 ) -> Result<Option<Gateway>, AgentError> {
     let Some(address) = config.gateway else {
         // Without a gateway, nothing would upload or expire the records of an earlier one.
@@ -251,6 +255,7 @@ async fn start_gateway(
     let mut options = GatewayOptions::new(address, paths.gateway_dir());
     options.listener = config.gateway_listener.clone();
     options.tls = tls.map(GatewayTls::server_config);
+    options.node_tls = Some(node_tls);
     options.boot_id = runyard_runtime::clock::boot_id();
     options.leaving = config.drain_and_exit.clone();
     Ok(Some(Gateway::start(options).await?))

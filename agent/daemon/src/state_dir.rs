@@ -91,6 +91,11 @@ impl AgentPaths {
         self.root.join("images.json")
     }
 
+    /// Returns the path of the file that lists the keys which the replicas' relays accept.
+    pub(crate) fn relay_clients_file(&self) -> PathBuf {
+        self.root.join("relay-clients")
+    }
+
     pub(crate) fn devices_file(&self) -> PathBuf {
         self.root.join(DEVICES_FILE)
     }

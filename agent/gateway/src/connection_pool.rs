@@ -9,11 +9,10 @@ use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use socket2::SockRef;
-use tokio::net::TcpStream;
 
+use crate::dial::{ReplicaStream, move_to_this_thread};
 use crate::threads::{self, THREADS_MAX};
 
-pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Shorter than the time after which common servers close an idle connection: two seconds for
 /// gunicorn, five for uvicorn.
 pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -21,16 +20,9 @@ pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 const READ_MIN: usize = 4 * 1024;
 const READ_MAX: usize = 128 * 1024;
 
-pub(crate) async fn connect(address: &str) -> io::Result<TcpStream> {
-    let stream = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
-    let stream = stream.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
-    stream.set_nodelay(true)?;
-    Ok(stream)
-}
-
 #[derive(Debug)]
 pub(crate) struct ReplicaConnection {
-    pub(crate) stream: TcpStream,
+    pub(crate) stream: ReplicaStream,
     /// Received bytes that are not decoded yet.
     pub(crate) input: BytesMut,
     /// Unsent bytes: at most a request's head and one frame of its body.
@@ -39,7 +31,7 @@ pub(crate) struct ReplicaConnection {
 }
 
 impl ReplicaConnection {
-    pub(crate) fn new(stream: TcpStream) -> Box<Self> {
+    pub(crate) fn new(stream: ReplicaStream) -> Box<Self> {
         Box::new(Self {
             stream,
             input: BytesMut::new(),
@@ -77,8 +69,8 @@ impl IdleConnections {
 
     fn pop(&self, now: Instant, check: OpenCheck) -> Option<Box<ReplicaConnection>> {
         loop {
-            let (connection, idle_since) = self.lock().pop()?;
-            if now - idle_since < IDLE_TIMEOUT && check.passes(&connection.stream) {
+            let (mut connection, idle_since) = self.lock().pop()?;
+            if now - idle_since < IDLE_TIMEOUT && check.passes(&mut connection.stream) {
                 return Some(connection);
             }
         }
@@ -95,12 +87,13 @@ pub(crate) enum OpenCheck {
 }
 
 impl OpenCheck {
-    fn passes(self, stream: &TcpStream) -> bool {
+    fn passes(self, stream: &mut ReplicaStream) -> bool {
         let read = match self {
-            Self::LastPoll => stream.try_read(&mut [0]),
-            Self::Kernel => SockRef::from(stream).peek(&mut [MaybeUninit::uninit()]),
+            Self::LastPoll => stream.socket().try_read(&mut [0]),
+            Self::Kernel => SockRef::from(&*stream.socket()).peek(&mut [MaybeUninit::uninit()]),
         };
         read.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+            && !stream.has_buffered_input()
     }
 }
 
@@ -109,8 +102,8 @@ impl ConnectionPool {
     /// connection at a time would not accept a new one while another is idle.
     pub(crate) fn take(&self, now: Instant, check: OpenCheck) -> Option<Box<ReplicaConnection>> {
         self.0[threads::current_index()].pop(now, check).or_else(|| {
-            let other = self.0.iter().find_map(|idle| idle.pop(now, OpenCheck::Kernel))?;
-            TcpStream::from_std(other.stream.into_std().ok()?).ok().map(ReplicaConnection::new)
+            let mut other = self.0.iter().find_map(|idle| idle.pop(now, OpenCheck::Kernel))?;
+            move_to_this_thread(other.stream.socket()).ok().map(|()| other)
         })
     }
 

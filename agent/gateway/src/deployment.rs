@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use arc_swap::{ArcSwap, ArcSwapOption, Guard};
 use http::HeaderValue;
+use runyard_transport::NodeTls;
 use runyard_types::{DeploymentName, ProjectName};
 use tokio::sync::{Notify, Semaphore, watch};
 
@@ -49,6 +50,7 @@ pub(crate) struct GatewayContext {
     pub(crate) capture_queue: Arc<CaptureQueue>,
     pub(crate) usage: UsageMeter,
     pub(crate) health_timing: HealthTiming,
+    node_tls: Option<NodeTls>,
     /// Applies to revisions that set no `timeout`.
     response_timeout: Duration,
     /// Counts changes that should be reported immediately.
@@ -65,6 +67,7 @@ impl GatewayContext {
             capture_queue: Arc::default(),
             usage: UsageMeter::default(),
             health_timing: options.health_timing,
+            node_tls: options.node_tls.clone(),
             response_timeout: options.response_timeout,
             changes: watch::Sender::new(0),
         })
@@ -223,7 +226,8 @@ impl Deployment {
             let spec = specs.iter().find(|spec| spec.number == *number);
             entry.weight = spec.map_or(0, |spec| spec.weight_permille.min(FULL_WEIGHT));
             entry.is_draining = spec.is_none();
-            let added = entry.revision.update(spec, drain_timeout);
+            let tls = self.gateway_context.node_tls.as_ref();
+            let added = entry.revision.update(spec, drain_timeout, tls);
             added_replicas
                 .extend(added.into_iter().map(|replica| (Arc::clone(&entry.revision), replica)));
         }

@@ -9,7 +9,8 @@
 //!
 //! A request passes `server`, `proxy` (with `routing` and `keys`), `retry`, `admission` and
 //! `upstream`. Its response returns through `tracked_body`, which reports the outcome to `watch`.
-//! If the deployment captures its traffic, `capture` follows the request along that path.
+//! If the deployment captures its traffic, `capture` follows the request along that path. `dial`
+//! connects to a replica, through its `relay` if it is on another node.
 //!
 //! Invariant: on its own the gateway only rolls back, never forward, and it needs no coordinator to
 //! do so. No client request reaches a revision before that revision has passed its readiness
@@ -24,6 +25,7 @@ mod connection_pool;
 mod connections;
 mod decoder;
 mod deployment;
+mod dial;
 mod drain;
 mod exchange;
 mod feedback;
@@ -49,6 +51,7 @@ mod proxy;
 mod readiness;
 mod recent_responses;
 mod redirect;
+mod relay;
 mod replay;
 mod replica;
 mod request_body;
@@ -85,10 +88,11 @@ pub use latency_buckets::LATENCY_BUCKETS_MS;
 pub use options::GatewayOptions;
 pub use outcome::Outcomes;
 pub use probe::probe_server;
+pub use relay::serve_relay;
 pub use replay::{ReplayAnswer, ReplayRequest, RevisionUnavailable};
 pub use route::{
-    RateLimit, ReadinessProbe, Replica, ReplicaReport, RevisionReport, Route, RouteKey,
-    RouteRevision, WatchSignal,
+    RateLimit, ReadinessProbe, Replica, ReplicaPath, ReplicaReport, RevisionReport, Route,
+    RouteKey, RouteRevision, WatchSignal,
 };
 pub use route_store::remove_stored_routes;
 pub use server_start::StartProbePacing;

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use runyard_transport::NodeTls;
 use tokio_util::sync::CancellationToken;
 
 use crate::handover::ListenerSlot;
@@ -37,6 +38,8 @@ pub struct GatewayOptions {
     pub header_timeout: Duration,
     /// If set, the gateway accepts only TLS. The handshake must end within `header_timeout`.
     pub tls: Option<Arc<rustls::ServerConfig>>,
+    /// The node's key, without which the gateway reaches no replica behind a relay.
+    pub node_tls: Option<NodeTls>,
     pub health_timing: HealthTiming,
     /// Cancelled when a shutdown is coming. The gateway's health path then fails.
     pub leaving: CancellationToken,
@@ -57,6 +60,7 @@ impl GatewayOptions {
             connections_max: 10_000,
             header_timeout,
             tls: None,
+            node_tls: None,
             boot_id: String::new(),
             health_timing: HealthTiming::default(),
             leaving: CancellationToken::new(),

@@ -14,6 +14,7 @@ use http_body_util::Empty;
 
 use crate::body::{ResponseBody, full_body};
 use crate::deployment::Deployment;
+use crate::dial::Dialer;
 use crate::upstream;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -43,21 +44,22 @@ fn empty_response(head: (StatusCode, HeaderMap)) -> Response<ResponseBody> {
 
 async fn ask_replica(deployment: &Deployment, request: &Parts) -> Option<(StatusCode, HeaderMap)> {
     let _permit = deployment.preflight_permits.try_acquire().ok()?;
-    let uri = format!("http://{}{}", ready_address(deployment)?, request.uri.path());
+    let dialer = ready_replica(deployment)?;
+    let uri = format!("http://{}{}", dialer.address, request.uri.path());
     let mut question = Request::options(uri).body(Empty::<Bytes>::new()).ok()?;
     *question.headers_mut() = cors_headers(&request.headers, &[header::HOST, header::ORIGIN]);
 
-    let client = upstream::hyper_client(/* is_http2 */ false);
+    let client = upstream::hyper_client(dialer, /* is_http2 */ false);
     let response = client.request(question).await.ok()?;
     Some((response.status(), cors_headers(response.headers(), &[header::VARY])))
 }
 
-fn ready_address(deployment: &Deployment) -> Option<String> {
+fn ready_replica(deployment: &Deployment) -> Option<Dialer> {
     let split = deployment.traffic_split();
     let slots = split.draw(&deployment.gateway_context.rng, /* user */ None)?.slots();
     let ready = slots.replicas().iter().filter(|replica| replica.is_ready());
     let least_loaded = ready.min_by_key(|replica| replica.requests_in_flight())?;
-    Some(least_loaded.spec.address.clone())
+    Some(least_loaded.dialer.clone())
 }
 
 fn cors_headers(headers: &HeaderMap, others: &[HeaderName]) -> HeaderMap {

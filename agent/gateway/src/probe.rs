@@ -8,15 +8,16 @@ use bytes::Bytes;
 use http::{Method, Request, Uri, header};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
 use runyard_support::error_chain;
+use socket2::TcpKeepalive;
 use tokio::time::timeout;
 
 use crate::body::BoxError;
+use crate::dial::Dialer;
 use crate::health::{HealthTiming, LikelyCause, ProbeFailure};
-use crate::route::RouteRevision;
+use crate::route::{ReplicaPath, RouteRevision};
 use crate::warm_up::{self, WarmUpRequest};
-use crate::{connection_pool, grpc, upstream};
+use crate::{grpc, upstream};
 
 /// Maximum size of the response to a gRPC health check.
 const HEALTH_RESPONSE_MAX: usize = 4 * 1024;
@@ -35,7 +36,8 @@ const WARM_UP_TIMEOUT: Duration = Duration::from_secs(600);
 pub async fn probe_server(spec: &RouteRevision, address: &str) -> Result<(), ProbeFailure> {
     let warm_ups = warm_up::parse(&spec.readiness_probe.warm_up)
         .map_err(|error| ProbeFailure::definite(error.to_string()))?;
-    let prober = Prober::new(spec, address);
+    let dialer = Dialer::new(address, ReplicaPath::Direct, /* tls */ None);
+    let prober = Prober::new(spec, &dialer);
     prober.probe_and_warm_up(&warm_ups, HealthTiming::default().probe_timeout, None).await
 }
 
@@ -85,17 +87,18 @@ impl ProbeFailure {
 /// they do not occupy a single-threaded server.
 pub(crate) struct Prober<'a> {
     spec: &'a RouteRevision,
-    address: &'a str,
-    client: Client<HttpConnector, Full<Bytes>>,
+    dialer: &'a Dialer,
+    client: Client<Dialer, Full<Bytes>>,
 }
 
 impl<'a> Prober<'a> {
-    pub(crate) fn new(spec: &'a RouteRevision, address: &'a str) -> Self {
-        let mut connector = HttpConnector::new();
-        connector.set_keepalive(Some(KEEPALIVE_INTERVAL));
-        connector.set_keepalive_interval(Some(KEEPALIVE_INTERVAL));
-        connector.set_keepalive_retries(Some(KEEPALIVE_RETRIES));
-        Self { spec, address, client: upstream::hyper_client_with(connector, spec.grpc) }
+    pub(crate) fn new(spec: &'a RouteRevision, dialer: &'a Dialer) -> Self {
+        let keepalive = TcpKeepalive::new()
+            .with_time(KEEPALIVE_INTERVAL)
+            .with_interval(KEEPALIVE_INTERVAL)
+            .with_retries(KEEPALIVE_RETRIES);
+        let client = upstream::hyper_client(dialer.with_keepalive(keepalive), spec.grpc);
+        Self { spec, dialer, client }
     }
 
     /// Returns what [`Self::probe`] does, for messages.
@@ -111,7 +114,7 @@ impl<'a> Prober<'a> {
 
     pub(crate) async fn probe(&self) -> Result<(), ProbeFailure> {
         let result = if self.spec.readiness_probe.checked_by_agent {
-            connection_pool::connect(self.address).await.map(drop).map_err(BoxError::from)
+            self.dialer.connect().await.map(drop).map_err(BoxError::from)
         } else if self.spec.grpc {
             self.check_grpc().await
         } else {
@@ -190,7 +193,7 @@ impl<'a> Prober<'a> {
 
     async fn check_grpc(&self) -> Result<(), BoxError> {
         let service = &self.spec.readiness_probe.health_service;
-        let request = Request::post(format!("http://{}{}", self.address, grpc::HEALTH_PATH))
+        let request = Request::post(format!("http://{}{}", self.dialer.address, grpc::HEALTH_PATH))
             .header(header::CONTENT_TYPE, grpc::CONTENT_TYPE)
             .header(header::TE, "trailers")
             .body(Full::new(grpc::health_request(service)))?;
@@ -204,7 +207,8 @@ impl<'a> Prober<'a> {
     async fn exchange(&self, request: &WarmUpRequest) -> Result<u16, BoxError> {
         let mut message = Request::new(Full::new(request.body.clone()));
         *message.method_mut() = request.method.clone();
-        *message.uri_mut() = format!("http://{}{}", self.address, request.path).parse::<Uri>()?;
+        *message.uri_mut() =
+            format!("http://{}{}", self.dialer.address, request.path).parse::<Uri>()?;
         message.headers_mut().extend(request.headers.iter().cloned());
 
         let (head, mut body) = self.client.request(message).await?.into_parts();

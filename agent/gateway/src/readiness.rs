@@ -18,6 +18,8 @@ use crate::warm_up::{self, WarmUpRequest};
 
 /// The longest pause between the probes of a starting replica while requests wait.
 const AWAITED_PAUSE_MAX: Duration = Duration::from_millis(100);
+const BEYOND_LOOPBACK: &str = "the server listens on all addresses, so other hosts could use it \
+                               without an API key; make it listen on $HOST";
 
 #[derive(Debug)]
 pub(crate) struct ReplicaMonitor {
@@ -69,9 +71,20 @@ impl ReplicaMonitor {
 
     async fn probe_and_warm_up(&self, warm_ups: &[WarmUpRequest]) -> Result<(), ProbeFailure> {
         let spec = Arc::clone(&self.revision.spec());
-        let prober = Prober::new(&spec, &self.replica.spec.address);
+        let prober = Prober::new(&spec, &self.replica.dialer);
         let probe_timeout = self.deployment.gateway_context.health_timing.probe_timeout;
-        prober.probe_and_warm_up(warm_ups, probe_timeout, self.time_left()).await
+        prober.probe_and_warm_up(warm_ups, probe_timeout, self.time_left()).await?;
+
+        if spec.requires_loopback && self.replica.dialer.listens_beyond_loopback().await {
+            // Waiting for the readiness timeout would change nothing.
+            let mut status = self.revision.readiness();
+            status.failed = true;
+            status.detail = format!("{}: {BEYOND_LOOPBACK}", self.replica.spec.task);
+            drop(status);
+            self.deployment.on_readiness_changed();
+            return Err(ProbeFailure::definite(BEYOND_LOOPBACK.into()));
+        }
+        Ok(())
     }
 
     /// Returns the time until the readiness deadline, unless there is none or it has passed. A
@@ -102,7 +115,7 @@ impl ReplicaMonitor {
         }
 
         let spec = Arc::clone(&self.revision.spec());
-        let prober = Prober::new(&spec, &self.replica.spec.address);
+        let prober = Prober::new(&spec, &self.replica.dialer);
         let mut probe = pin!(prober.probe());
         loop {
             if let Ok(result) = timeout(probe_timeout, &mut probe).await {

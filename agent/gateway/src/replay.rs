@@ -104,7 +104,7 @@ impl<'a> ReplayTarget<'a> {
         // A new connection cannot have been closed while it was idle, and does not stay open at a
         // single-threaded server.
         let is_http2 = false;
-        let client = upstream::hyper_client(is_http2);
+        let client = upstream::hyper_client(self.replica.dialer.clone(), is_http2);
         match client.request(message).await {
             Ok(response) => Ok(read_answer(response)
                 .await

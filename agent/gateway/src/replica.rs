@@ -4,19 +4,27 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
+use hyper_util::client::legacy::Client;
+use runyard_transport::NodeTls;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use crate::connection_pool::ConnectionPool;
+use crate::dial::Dialer;
 use crate::health::{Activity, HealthRecord};
+use crate::request_body::AttemptBody;
 use crate::route::{Replica, ReplicaReport, to_ms};
+use crate::threads::THREADS_MAX;
 
 #[derive(Debug)]
 pub(crate) struct ReplicaState {
     pub(crate) spec: Replica,
     /// The number of requests. Changed only under the lock of the revision's request slots.
     pub(crate) in_flight: AtomicU32,
+    pub(crate) dialer: Dialer,
     pub(crate) connection_pool: ConnectionPool,
+    /// The clients for gRPC calls, one for each thread.
+    pub(crate) http2_clients: [OnceLock<Client<Dialer, AttemptBody>>; THREADS_MAX],
     /// When the replica left the route, and its drain timeout.
     removal: OnceLock<(Instant, Duration)>,
     added_at: Instant,
@@ -46,11 +54,13 @@ pub(crate) struct HealthLimits {
 }
 
 impl ReplicaState {
-    pub(crate) fn new(spec: Replica) -> Self {
+    pub(crate) fn new(spec: Replica, tls: Option<NodeTls>) -> Self {
         Self {
+            dialer: Dialer::new(&spec.address, spec.path.clone(), tls),
             spec,
             in_flight: AtomicU32::new(0),
             connection_pool: ConnectionPool::default(),
+            http2_clients: Default::default(),
             removal: OnceLock::new(),
             added_at: Instant::now(),
             ready: AtomicBool::new(false),

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use arc_swap::{ArcSwap, Guard};
+use runyard_transport::NodeTls;
 use tokio::sync::Semaphore;
 
 use crate::answer_window::AnswerWindow;
@@ -112,11 +113,12 @@ impl Revision {
         &self,
         spec: Option<&RouteRevision>,
         drain_timeout: Duration,
+        tls: Option<&NodeTls>,
     ) -> Vec<Arc<ReplicaState>> {
         if let Some(spec) = spec.filter(|spec| **spec != **self.spec()) {
             self.spec.store(Arc::new(spec.clone()));
         }
-        self.slots().update(spec, drain_timeout)
+        self.slots().update(spec, drain_timeout, tls)
     }
 
     /// Returns the readiness timeout, if there is one.

@@ -94,6 +94,9 @@ pub struct RouteRevision {
     pub mirror_permille: u32,
     /// The replicas speak gRPC, and are probed with its health check.
     pub grpc: bool,
+    /// The revision fails if a replica that was told to listen on loopback listens on all addresses.
+    #[serde(default)]
+    pub requires_loopback: bool,
     /// Replicas come and go. Requests wait while none is ready.
     pub autoscaled: bool,
     /// The requests that one replica should have, or 0 unless the revision is autoscaled.
@@ -126,8 +129,22 @@ pub struct Replica {
     pub task: TaskKey,
     /// `host:port`.
     pub address: String,
+    #[serde(default)]
+    pub path: ReplicaPath,
     /// The task's attempt, which changes when the replica is restarted.
     pub attempt: u32,
+}
+
+/// How the gateway connects to a replica.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum ReplicaPath {
+    /// At its address.
+    #[default]
+    Direct,
+    /// At this port of the gateway's own loopback address.
+    Loopback(u16),
+    /// Through the relay at `address`, whose node's key has the digest `key`.
+    Relay { address: String, key: Digest },
 }
 
 /// The checks that a revision must pass before it gets traffic.

@@ -10,6 +10,8 @@ use std::sync::atomic::Ordering;
 use std::task::Waker;
 use std::time::{Duration, Instant};
 
+use runyard_transport::NodeTls;
+
 use crate::concurrency::ConcurrencyMeter;
 use crate::hold::{ReplicaCounts, ScaleUpHold};
 use crate::outcome::{Outcomes, RequestEnding};
@@ -94,6 +96,7 @@ impl ReplicaSlots {
         &mut self,
         spec: Option<&RouteRevision>,
         drain_timeout: Duration,
+        tls: Option<&NodeTls>,
     ) -> Vec<Arc<ReplicaState>> {
         let routed = spec.map_or(&[][..], |spec| &spec.replicas);
         for removed in self.replicas.extract_if(.., |state| !routed.contains(&state.spec)) {
@@ -110,7 +113,7 @@ impl ReplicaSlots {
         let added: Vec<_> = routed
             .iter()
             .filter(|replica| !self.replicas.iter().any(|state| state.spec == **replica))
-            .map(|replica| Arc::new(ReplicaState::new(replica.clone())))
+            .map(|replica| Arc::new(ReplicaState::new(replica.clone(), tls.cloned())))
             .collect();
         self.replicas.extend_from_slice(&added);
         added

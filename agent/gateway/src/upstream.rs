@@ -21,7 +21,7 @@ use hyper::body::Incoming;
 use runyard_types::DurationMs;
 
 pub(crate) use self::http1::Http1Exchange;
-pub(crate) use self::http2::{hyper_client, hyper_client_with};
+pub(crate) use self::http2::hyper_client;
 use crate::exchange::RequestAttempt;
 use crate::grpc::GrpcCall;
 use crate::headers;
@@ -100,16 +100,15 @@ impl SendError {
     }
 }
 
-/// The client and settings shared by all requests to replicas.
+/// The settings shared by all requests to replicas.
 #[derive(Debug)]
 pub(crate) struct Upstream {
-    http2: http2::Http2Client,
     timeout_default: Duration,
 }
 
 impl Upstream {
     pub(crate) fn new(timeout_default: Duration) -> Self {
-        Self { http2: http2::Http2Client::new(), timeout_default }
+        Self { timeout_default }
     }
 
     /// Returns how long a replica may take to start its response.
@@ -128,7 +127,7 @@ impl Upstream {
         // holds no state. Biased, so that a response that has arrived wins.
         let result = tokio::select! {
             biased;
-            result = self.exchange(request, attempt) => result,
+            result = Self::exchange(request, attempt) => result,
             awaited = request.body.idle_timeout(started, timeout) => Err(match awaited {
                 AwaitedParty::Client => SendError::ClientTimeout(to_ms(timeout)),
                 AwaitedParty::Replica => SendError::Timeout(to_ms(timeout)),
@@ -154,14 +153,13 @@ impl Upstream {
     }
 
     async fn exchange(
-        &self,
         request: &UpstreamRequest,
         attempt: &mut RequestAttempt,
     ) -> Result<Response<UpstreamBody>, SendError> {
         if request.grpc.is_none() {
             return Ok(http1::send(request, attempt).await?.map(Either::Left));
         }
-        let call = self.http2.send(request, &attempt.replica.spec.address);
+        let call = http2::send(request, &attempt.replica);
         Ok(Box::pin(call).await?.map(Either::Right))
     }
 }

@@ -6,8 +6,8 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
 
+use crate::dial::ReplicaStream;
 use crate::health::Activity;
 use crate::outcome::RequestEnding;
 use crate::replica::ReplicaState;
@@ -24,7 +24,7 @@ const BAD_GATEWAY: u16 = 1014;
 /// The connection to a replica. The first side that closes decides the ending.
 #[derive(Debug)]
 pub(crate) struct ReplicaSocket<'a> {
-    stream: TcpStream,
+    stream: ReplicaStream,
     replica: &'a ReplicaState,
     from_replica: FrameScanner,
     from_client: FrameScanner,
@@ -33,7 +33,7 @@ pub(crate) struct ReplicaSocket<'a> {
 
 impl<'a> ReplicaSocket<'a> {
     /// `received` holds the bytes that have already been read from `stream`.
-    pub(crate) fn new(stream: TcpStream, received: &[u8], replica: &'a ReplicaState) -> Self {
+    pub(crate) fn new(stream: ReplicaStream, received: &[u8], replica: &'a ReplicaState) -> Self {
         let (from_replica, from_client) = Default::default();
         let mut socket = Self { stream, replica, from_replica, from_client, ending: None };
         socket.scan_replica(received);

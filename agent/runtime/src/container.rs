@@ -18,7 +18,7 @@ mod start_check;
 
 pub use command::{
     BindMount, ContainerError, ContainerSpec, ENGINE_STOP_SIGNAL, NetworkMode, PublishedPort,
-    container_user, published_address, published_port,
+    container_user, published_port,
 };
 pub use engine::{ContainerEngine, EngineError, EngineUnavailable};
 pub use exec::{AFTER_ENTRYPOINT_VARIABLE, ContainerExec, ExecProcesses};

@@ -7,6 +7,7 @@
 //! threads, and so that it inherits no keys or locks.
 
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, IoSlice, Write};
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
@@ -22,6 +23,7 @@ use nix::sys::socket::{
 };
 use nix::unistd::pipe2;
 
+use crate::detach::CGROUP_VARIABLE;
 use crate::exec_helper;
 use crate::secrets::{SECRETS_BYTES_MAX, StageSecrets, create_secret_memfd};
 use crate::shim::{IDLE_MESSAGE, PATH_MAX};
@@ -128,6 +130,21 @@ impl Launcher {
     pub fn set_shim_cgroup(&self, cgroup: &Path) -> io::Result<()> {
         let shim_cgroup_procs = self.shim_cgroup_procs.get_or_init(|| cgroup.join("cgroup.procs"));
         self.lock().as_ref().map_or(Ok(()), |zygote| zygote.move_to_cgroup(shim_cgroup_procs))
+    }
+
+    /// Runs the binary with `arguments` and `stdin`, and waits until it has called [`crate::detach()`].
+    ///
+    /// # Errors
+    /// Returns the process's error output if it fails before that.
+    pub fn run_detaching(&self, arguments: &[OsString], stdin: OwnedFd) -> io::Result<()> {
+        let cgroup = self.shim_cgroup_procs.get().map(|procs| (CGROUP_VARIABLE, procs));
+        let output =
+            self.program().args(arguments).env_clear().envs(cgroup).stdin(stdin).output()?;
+        if output.status.success() {
+            return Ok(());
+        }
+        let message = String::from_utf8_lossy(&output.stderr);
+        Err(io::Error::other(format!("{}: {}", output.status, message.trim())))
     }
 
     /// Starts the shim for the worker in `dir`. On success the shim holds the lock and has read its

@@ -11,6 +11,7 @@ mod account;
 pub mod cgroup;
 pub mod clock;
 pub mod container;
+mod detach;
 pub mod environment;
 mod exec_helper;
 pub mod git_refs;
@@ -36,6 +37,7 @@ pub mod workspace;
 mod zygote;
 
 pub use account::Account;
+pub use detach::detach;
 pub use isolation::{Isolation, PIDS_BY_NAMESPACE_MIN, ProbeError};
 pub use launcher::{LaunchError, Launcher};
 pub use overlay::WorkspaceOverlay;

@@ -85,6 +85,9 @@ pub(crate) fn desired_set(
     }
 
     set.routes = routes::routes(state, node);
+    if node.workers.iter().any(|key| matches!(key.attempt.task.parent, Parent::Revision { .. })) {
+        set.relay_clients = crate::replica_path::relay_clients(state, node);
+    }
     // Also for a node that reports no engine, which may only be late after a reboot.
     set.kept_images = state.deployment_images().iter().map(ToString::to_string).collect();
     set
@@ -437,6 +440,10 @@ fn replica_spec(
         model_root: model_root.to_string(),
         port: port.map_or(0, u32::from),
         publishes: revision.spec.is_published(),
+        listens_on_loopback: attempt.listens_on_loopback,
+        has_relay: attempt.listens_on_loopback
+            && !revision.spec.is_published()
+            && revision.spec.protocol != runyard_types::Protocol::None,
     });
     spec
 }

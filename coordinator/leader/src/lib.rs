@@ -53,6 +53,7 @@ pub mod released_stage;
 pub mod repeat;
 pub mod replay;
 mod replica_drain;
+mod replica_path;
 pub mod reports;
 pub mod reproduction;
 pub mod requeue;

@@ -10,6 +10,7 @@ use runyard_state::entity::{
 use runyard_types::{DurationMs, Name, ProjectName, Protocol};
 use serde::Serialize;
 
+use crate::replica_path;
 use crate::soft_state::LeaderSoftState;
 
 /// The longest default for `watch.warm-up`.
@@ -97,11 +98,11 @@ pub(crate) fn routes(state: &State, node: &Node) -> Vec<wire::Route> {
     state
         .routed_deployments()
         .filter(|deployment| serves_project(state, node, &deployment.project))
-        .map(|deployment| route(state, deployment))
+        .map(|deployment| route(state, node, deployment))
         .collect()
 }
 
-fn route(state: &State, deployment: &Deployment) -> wire::Route {
+fn route(state: &State, gateway: &Node, deployment: &Deployment) -> wire::Route {
     // If none serves, take the revision that was stopped to free its resources for a rollout.
     let serving = deployment
         .serving
@@ -118,7 +119,7 @@ fn route(state: &State, deployment: &Deployment) -> wire::Route {
         deployment: deployment.name.to_string(),
         revisions: deployment
             .live_revisions()
-            .map(|revision| route_revision(state, deployment, revision))
+            .map(|revision| route_revision(state, gateway, deployment, revision))
             .collect(),
         // The highest revision number that has been rolled back.
         latch: deployment.highest_rolled_back,
@@ -162,6 +163,7 @@ fn reserved_names(state: &State, deployment: &Deployment) -> Vec<String> {
 
 fn route_revision(
     state: &State,
+    gateway: &Node,
     deployment: &Deployment,
     revision: &Revision,
 ) -> wire::RouteRevision {
@@ -181,7 +183,8 @@ fn route_revision(
         number: revision.number,
         model: format!("{}@{}", spec.model, spec.model_version),
         weight_permille: deployment.weight_of(revision),
-        replicas: replicas(state, deployment, revision),
+        replicas: replicas(state, gateway, deployment, revision),
+        requires_loopback: replica_path::requires_loopback(state, deployment, revision),
         ready_path: spec.ready_path.clone(),
         ready_within_ms: spec.ready_within.0,
         warm_up: spec.warm_up.clone().into_bytes().into(),
@@ -234,6 +237,7 @@ fn json_unless_default<T: Serialize + Default + PartialEq>(settings: &T) -> Stri
 
 fn replicas(
     state: &State,
+    gateway: &Node,
     deployment: &Deployment,
     revision: &Revision,
 ) -> Vec<wire::RouteReplica> {
@@ -247,6 +251,7 @@ fn replicas(
                 task: task.key.to_string(),
                 address,
                 attempt: attempt.number,
+                ..replica_path::path(state, gateway, attempt)
             })
         })
         .collect()
@@ -292,7 +297,10 @@ mod tests {
         };
         let addresses = |env: &StateFixture| {
             let deployment = env.state.routed_deployments().next().expect("a deployment");
-            let routed_replicas = route(&env.state, deployment).revisions.remove(0).replicas;
+            let routed_replicas = route(&env.state, &env.state.nodes[&first], deployment)
+                .revisions
+                .remove(0)
+                .replicas;
             routed_replicas.into_iter().map(|replica| replica.address).collect::<Vec<_>>()
         };
         let turn = |env: &mut StateFixture, liveness| {

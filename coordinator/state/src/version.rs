@@ -253,6 +253,7 @@ pub(crate) const V8: u32 = 8;
 /// * A successful worker's undeclared files are kept as long as outputs.
 /// * A gang's output can be merged from all workers, the first of which wins equal paths.
 /// * A user token has the sessions of the browsers that logged in with it.
+/// * A replica's attempt records that it listens only on loopback.
 pub(crate) const V9: u32 = 9;
 
 /// The state version to which a leader raises an older state before it serves or runs controllers.

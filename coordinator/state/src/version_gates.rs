@@ -653,6 +653,11 @@ impl State {
         self.version >= V9
     }
 
+    /// Returns whether an attempt can have `listens_on_loopback`.
+    pub(crate) fn version_has_relays(&self) -> bool {
+        self.version >= V9
+    }
+
     /// Returns whether a task's result can have `reads`.
     pub fn version_records_reads(&self) -> bool {
         self.version >= V9

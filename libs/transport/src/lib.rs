@@ -22,6 +22,7 @@ pub mod token;
 
 mod cork;
 mod descriptors;
+mod node_tls;
 mod ownership;
 mod pem;
 mod pin;
@@ -37,6 +38,7 @@ pub use client::{
 pub use contexts::{ContextStore, CredentialsFile};
 pub use descriptors::{descriptor_limit, raise_descriptor_limit};
 pub use identity::{AgentIdentity, AgentKey, TlsIdentity};
+pub use node_tls::NodeTls;
 pub use ownership::explain_denied;
 pub use pem::{PemError, certificate_from_pem, certificate_to_pem, trusted_cas_from_pem};
 pub use pin::{CaPin, PinError};

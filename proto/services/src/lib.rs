@@ -57,6 +57,12 @@ pub const USER_SERVER_NAME: &str = "runyard";
 /// The TLS server name for users who know several coordinators. A coordinator without a leader
 /// makes these clients fail over to another.
 pub const ROAMING_SERVER_NAME: &str = "roaming.runyard";
+
+/// Returns the port of the relay of a replica that listens on `port`. It is lower because some servers
+/// take the ports above theirs, and by two because Linux gives every other port to connections.
+pub const fn relay_port(port: u16) -> u16 {
+    port.saturating_sub(2)
+}
 /// The session protocol version that this binary implements.
 pub const SESSION_PROTOCOL: u32 = 1;
 /// The project whose blobs hold the binaries for agent upgrades.

@@ -5,8 +5,8 @@
 
 use runyard_evaluation::watch::ScoreSums;
 use runyard_gateway::{
-    Outcomes, RateLimit, ReadinessProbe, Replica, ReplicaReport, Route, RouteKey, RouteRevision,
-    TokenCounts, WatchSignal,
+    Outcomes, RateLimit, ReadinessProbe, Replica, ReplicaPath, ReplicaReport, Route, RouteKey,
+    RouteRevision, TokenCounts, WatchSignal,
 };
 use runyard_proto::{agent as wire, v1};
 use runyard_types::{DeploymentName, Digest, DurationMs, ProjectName, TaskKey};
@@ -83,7 +83,8 @@ fn parse_revision(
 ) -> Result<RouteRevision, String> {
     let replicas = message.replicas.iter().map(|replica| {
         let task = TaskKey::parse(project, &replica.task).map_err(|error| error.to_string())?;
-        Ok(Replica { task, address: replica.address.clone(), attempt: replica.attempt })
+        let path = parse_path(replica)?;
+        Ok(Replica { task, address: replica.address.clone(), path, attempt: replica.attempt })
     });
 
     Ok(RouteRevision {
@@ -103,6 +104,7 @@ fn parse_revision(
         baseline_revision: message.baseline_revision,
         mirror_permille: message.mirror_permille,
         grpc: message.grpc,
+        requires_loopback: message.requires_loopback,
         autoscaled: message.autoscaled,
         target_concurrency: message.target_concurrency,
         replicas_max: message.replicas_max,
@@ -116,6 +118,17 @@ fn parse_revision(
         step: message.step,
         traffic: parse_settings(&message.traffic_json)?,
         watch: parse_settings(&message.watch_json)?,
+    })
+}
+
+fn parse_path(replica: &wire::RouteReplica) -> Result<ReplicaPath, String> {
+    Ok(match u16::try_from(replica.loopback_port) {
+        Ok(port @ 1..) => ReplicaPath::Loopback(port),
+        _ if replica.relay_address.is_empty() => ReplicaPath::Direct,
+        _ => ReplicaPath::Relay {
+            address: replica.relay_address.clone(),
+            key: Digest::parse(&replica.relay_key).map_err(|error| error.to_string())?,
+        },
     })
 }
 

@@ -261,6 +261,7 @@ impl CoordinatorSession {
         let ctx = &self.ctx;
         let routes = std::mem::take(&mut set.routes);
         let kept_images = std::mem::take(&mut set.kept_images);
+        let relay_clients = std::mem::take(&mut set.relay_clients);
         let DecodedDesiredSet { set, specs, save_timeouts_ms } = parse_desired_set(set);
         // The core makes the same check in memory. Repeat it here so that the specs and routes of a
         // stale set are ignored too.
@@ -278,6 +279,7 @@ impl CoordinatorSession {
                 worker.set_checkpoint_grace_ms(save_ms);
             }
         }
+        ctx.client.relay_clients.send_replace(Some(relay_clients));
         if let Some(gateway) = &ctx.gateway {
             gateway.set_routes(routes::parse_routes(&routes, set.version.generation));
         }

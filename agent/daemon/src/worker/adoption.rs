@@ -234,6 +234,9 @@ fn watch_and_pin(
     handle.set_shared_files(Arc::new(shared_files));
     if let Some(Ok(port)) = spec.as_ref().and_then(port_of).map(u16::try_from) {
         handle.claim_port(port);
+        if handle.has_relay() {
+            handle.claim_port(runyard_proto::relay_port(port));
+        }
     }
     spec
 }

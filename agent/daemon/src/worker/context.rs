@@ -54,9 +54,11 @@ impl WorkerContext {
         self.config.stage_users.for_project(job.key.attempt.task.project.as_str())
     }
 
-    /// Returns the address at which the worker's clients reach this node.
+    /// Returns the address at which the worker's clients, or its relay, reach this node.
     pub(super) fn address_for(&self, job: &WorkerHandle) -> String {
-        if job.is_private_server() {
+        let listens_on_loopback =
+            job.spec().serve.as_ref().is_some_and(|it| it.listens_on_loopback);
+        if listens_on_loopback || job.is_private_server() {
             "127.0.0.1".into()
         } else {
             self.client.node_address.borrow().clone()

@@ -395,8 +395,7 @@ mod tests {
             model: "digits".into(),
             model_version: 4,
             model_root: "ab".into(),
-            port: 0,
-            publishes: false,
+            ..Serve::default()
         });
         let prepared = PreparedWorker {
             port: 8123,

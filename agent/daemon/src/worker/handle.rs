@@ -268,6 +268,11 @@ impl WorkerHandle {
         self.with_state(|state| state.port_claims.push(claim));
     }
 
+    /// Returns whether it is a replica that other nodes' gateways reach through a relay.
+    pub(super) fn has_relay(&self) -> bool {
+        self.spec().serve.as_ref().is_some_and(|serve| serve.has_relay)
+    }
+
     /// Claims a port that an earlier agent process chose, unless another worker has it by now.
     pub(super) fn claim_port(&self, port: u16) {
         self.with_state(|state| state.port_claims.extend(PortClaim::new(port).ok()));

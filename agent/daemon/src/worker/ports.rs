@@ -9,6 +9,8 @@ use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::LazyLock;
 
+use runyard_proto::relay_port;
+
 /// The number of ports to try in each of the two ways of choosing one.
 const TRIES: usize = 64;
 
@@ -50,11 +52,29 @@ pub(super) struct ReservedPort {
     pub(super) listener: TcpListener,
 }
 
+/// Reserves a replica's port, and then its relay's.
+pub(super) fn reserve_with_relay() -> io::Result<[ReservedPort; 2]> {
+    let kept = kept_ports();
+    for _ in 0..TRIES {
+        let replica = reserve_port()?;
+        let port = relay_port(replica.port);
+        if !is_listed(&kept, port)
+            && let Ok(relay) = reserve_exactly(port)
+        {
+            return Ok([replica, relay]);
+        }
+    }
+    Err(io::ErrorKind::AddrInUse.into())
+}
+
+/// Returns the list of ports that an operator keeps for services, which may be down now.
+fn kept_ports() -> String {
+    std::fs::read_to_string("/proc/sys/net/ipv4/ip_local_reserved_ports").unwrap_or_default()
+}
+
 pub(super) fn reserve_port() -> io::Result<ReservedPort> {
     let quiet_ports = std::iter::from_fn(|| quiet_port((*EPHEMERAL_PORTS)?, rand::random()));
-    // An operator keeps these for services, which may be down now.
-    let kept =
-        std::fs::read_to_string("/proc/sys/net/ipv4/ip_local_reserved_ports").unwrap_or_default();
+    let kept = kept_ports();
     for port in quiet_ports.take(TRIES).filter(|port| !is_listed(&kept, *port)) {
         if let Ok(reserved) = reserve_exactly(port) {
             return Ok(reserved);

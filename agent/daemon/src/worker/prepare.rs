@@ -11,7 +11,7 @@ use runyard_types::Outcome;
 
 use super::large_inputs::TreePlacer;
 use super::model_places::{self, PlannedModels};
-use super::ports::reserve_port;
+use super::ports::{ReservedPort, reserve_port, reserve_with_relay};
 use super::prepared::PreparedWorker;
 use super::{
     WorkerContext, WorkerHandle, container, directory, download_progress, entrypoint, examples,
@@ -323,16 +323,23 @@ fn reserve_ports(prepared: &mut PreparedWorker, job: &WorkerHandle) -> Result<()
         return Ok(());
     }
 
-    let mut reserve = || {
-        let reserved = reserve_port().map_err(|error| {
-            WorkerFailure::system_error(format!("cannot find a free port: {error}"))
-        })?;
+    let no_port = |error: std::io::Error| {
+        WorkerFailure::system_error(format!("cannot find a free port: {error}"))
+    };
+    let mut keep = |reserved: ReservedPort| {
         job.keep_port_claim(reserved.claim);
         prepared.port_reservations.push(reserved.listener);
-        Ok::<_, WorkerFailure>(reserved.port)
+        reserved.port
     };
-    prepared.port = reserve()?;
+    prepared.port = if job.has_relay() {
+        let [replica, relay] = reserve_with_relay().map_err(no_port)?;
+        keep(relay);
+        keep(replica)
+    } else {
+        keep(reserve_port().map_err(no_port)?)
+    };
     // A server may start a process group before it listens.
-    prepared.master_port = if spec.serve.is_some() { reserve()? } else { prepared.port };
+    prepared.master_port =
+        if spec.serve.is_some() { keep(reserve_port().map_err(no_port)?) } else { prepared.port };
     Ok(())
 }

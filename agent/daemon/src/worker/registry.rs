@@ -133,12 +133,9 @@ impl WorkerRegistry {
         workers.map(|worker| worker.key.clone()).collect()
     }
 
-    /// Returns the replicas that run a server.
-    pub(super) fn serving_replicas(&self) -> Vec<Arc<WorkerHandle>> {
-        let serves = |worker: &&Arc<WorkerHandle>| {
-            worker.spec().serve.as_ref().is_some_and(|serve| !serve.publishes)
-        };
-        self.lock().values().filter(serves).cloned().collect()
+    /// Returns the replicas that other nodes' gateways reach through a relay.
+    pub(super) fn relayed_replicas(&self) -> Vec<Arc<WorkerHandle>> {
+        self.lock().values().filter(|worker| worker.has_relay()).cloned().collect()
     }
 
     /// Returns the workers that host a shell.

@@ -24,6 +24,7 @@ fn route(canary: u32) -> Route {
         replicas: vec![Replica {
             task: TaskKey::parse(&project, &format!("digits@{number}/replica[0]")).expect("a key"),
             address: format!("127.0.0.1:{number}"),
+            path: Default::default(),
             attempt: 1,
         }],
         baseline_revision: number - 1,

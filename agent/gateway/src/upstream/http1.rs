@@ -10,13 +10,13 @@ use http::{Response, StatusCode, header};
 use hyper::body::{Body, Frame, SizeHint};
 use runyard_support::error_chain;
 use tokio::io::AsyncWrite as _;
-use tokio::net::TcpStream;
 use tokio::time::Sleep;
 
 use super::decode::{self, BodyDecoder};
 use super::{SendError, UpstreamRequest, encode};
 use crate::body::BoxError;
-use crate::connection_pool::{ConnectionPool, OpenCheck, ReplicaConnection, connect};
+use crate::connection_pool::{ConnectionPool, OpenCheck, ReplicaConnection};
+use crate::dial::ReplicaStream;
 use crate::exchange::RequestAttempt;
 use crate::request_body::AttemptBody;
 
@@ -39,7 +39,7 @@ pub(super) async fn send(
         attempt.is_connecting = !is_reused;
         let connection = match idle.take() {
             Some(connection) => connection,
-            None => Box::pin(connect(address))
+            None => Box::pin(attempt.replica.dialer.connect())
                 .await
                 .map(ReplicaConnection::new)
                 .map_err(|error| SendError::Unreachable(format!("failed to connect: {error}")))?,
@@ -115,7 +115,7 @@ impl Http1Exchange {
     }
 
     /// Returns the connection after a protocol upgrade, and the bytes that followed the head.
-    pub(crate) fn into_tunnel(self) -> (TcpStream, BytesMut) {
+    pub(crate) fn into_tunnel(self) -> (ReplicaStream, BytesMut) {
         let ReplicaConnection { stream, input, .. } = *self.connection;
         (stream, input)
     }
@@ -171,15 +171,21 @@ impl Http1Exchange {
 
         while !self.is_reset {
             let ReplicaConnection { stream, output, .. } = &mut *self.connection;
-            if !output.is_empty() {
-                match Pin::new(stream).poll_write(context, output) {
-                    Poll::Ready(Ok(written)) => output.advance(written),
-                    Poll::Ready(Err(error)) if is_reset(&error) => self.is_reset = true,
-                    Poll::Ready(Err(error)) => return Err(error.into()),
-                    Poll::Pending => break,
+            let is_written = output.is_empty();
+            let sent = if is_written {
+                Pin::new(stream).poll_flush(context)
+            } else {
+                Pin::new(stream).poll_write(context, output).map_ok(|bytes| output.advance(bytes))
+            };
+            match sent {
+                Poll::Ready(Ok(())) => {
+                    if is_written && !self.encode_next_frame(context)? {
+                        break;
+                    }
                 }
-            } else if !self.encode_next_frame(context)? {
-                break;
+                Poll::Ready(Err(error)) if is_reset(&error) => self.is_reset = true,
+                Poll::Ready(Err(error)) => return Err(error.into()),
+                Poll::Pending => break,
             }
         }
         Ok(())

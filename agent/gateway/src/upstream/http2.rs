@@ -5,86 +5,63 @@ use std::error::Error;
 use http::{Request, Response, Uri, header};
 use hyper::body::{Body, Incoming};
 use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use runyard_support::error_chain;
 
 use super::{SendError, UpstreamRequest};
-use crate::connection_pool::{CONNECT_TIMEOUT, IDLE_TIMEOUT};
-use crate::request_body::AttemptBody;
-use crate::threads::{self, THREADS_MAX};
+use crate::connection_pool::IDLE_TIMEOUT;
+use crate::dial::Dialer;
+use crate::replica::ReplicaState;
+use crate::threads;
 
 /// The flow control window of a connection, at the protocol's maximum. Each stream has its own
 /// limit, and a few slow clients must not stop the other calls to their replica.
 const CONNECTION_WINDOW: u32 = (1 << 31) - 1;
 const STREAM_WINDOW: u32 = 1024 * 1024;
 
-/// Returns a pooling client for replicas, which speaks either HTTP/2 or HTTP/1.1.
-pub(crate) fn hyper_client<B>(is_http2: bool) -> Client<HttpConnector, B>
+/// Returns a pooling client for one replica, which speaks either HTTP/2 or HTTP/1.1.
+pub(crate) fn hyper_client<B>(dialer: Dialer, is_http2: bool) -> Client<Dialer, B>
 where
     B: Body<Data: Send> + Send,
 {
-    hyper_client_with(HttpConnector::new(), is_http2)
-}
-
-/// Like [`hyper_client`], with the socket options of `connector`.
-pub(crate) fn hyper_client_with<B>(
-    mut connector: HttpConnector,
-    is_http2: bool,
-) -> Client<HttpConnector, B>
-where
-    B: Body<Data: Send> + Send,
-{
-    connector.set_nodelay(true);
-    connector.set_connect_timeout(Some(CONNECT_TIMEOUT));
     Client::builder(TokioExecutor::new())
         .pool_timer(TokioTimer::new())
         .pool_idle_timeout(IDLE_TIMEOUT)
         .http2_only(is_http2)
         .http2_initial_connection_window_size(CONNECTION_WINDOW)
         .http2_initial_stream_window_size(STREAM_WINDOW)
-        .build(connector)
+        .build(dialer)
 }
 
-/// One client for each thread.
-#[derive(Debug)]
-pub(super) struct Http2Client([Client<HttpConnector, AttemptBody>; THREADS_MAX]);
+pub(super) async fn send(
+    request: &UpstreamRequest,
+    replica: &ReplicaState,
+) -> Result<Response<Incoming>, SendError> {
+    let address = replica.spec.address.as_str();
+    let path = request.parts.uri.path_and_query().map_or("/", |path| path.as_str());
+    let uri = Uri::builder().scheme("http").authority(address).path_and_query(path).build();
+    let uri = uri.map_err(|error| {
+        SendError::Unreachable(format!("invalid replica address `{address}`: {error}"))
+    })?;
 
-impl Http2Client {
-    pub(super) fn new() -> Self {
-        let is_http2 = true;
-        Self(std::array::from_fn(|_| hyper_client(is_http2)))
-    }
+    let send = || {
+        let mut parts = request.parts.clone();
+        parts.uri = uri.clone();
+        // `Host` must not differ from `:authority`, which is now the replica's address.
+        parts.headers.remove(header::HOST);
+        replica.http2_clients[threads::current_index()]
+            .get_or_init(|| hyper_client(replica.dialer.clone(), /* is_http2 */ true))
+            .request(Request::from_parts(parts, request.body.begin_attempt()))
+    };
 
-    pub(super) async fn send(
-        &self,
-        request: &UpstreamRequest,
-        address: &str,
-    ) -> Result<Response<Incoming>, SendError> {
-        let path = request.parts.uri.path_and_query().map_or("/", |path| path.as_str());
-        let uri = Uri::builder().scheme("http").authority(address).path_and_query(path).build();
-        let uri = uri.map_err(|error| {
-            SendError::Unreachable(format!("invalid replica address `{address}`: {error}"))
-        })?;
-
-        let send = || {
-            let mut parts = request.parts.clone();
-            parts.uri = uri.clone();
-            // `Host` must not differ from `:authority`, which is now the replica's address.
-            parts.headers.remove(header::HOST);
-            self.0[threads::current_index()]
-                .request(Request::from_parts(parts, request.body.begin_attempt()))
-        };
-
-        let result = match send().await {
-            Err(error) if is_unprocessed(&error) && request.body.can_replay_body() => send().await,
-            result => result,
-        };
-        result.map_err(|error| {
-            let kind = if error.is_connect() { SendError::Unreachable } else { SendError::Broken };
-            kind(error_chain(&error))
-        })
-    }
+    let result = match send().await {
+        Err(error) if is_unprocessed(&error) && request.body.can_replay_body() => send().await,
+        result => result,
+    };
+    result.map_err(|error| {
+        let kind = if error.is_connect() { SendError::Unreachable } else { SendError::Broken };
+        kind(error_chain(&error))
+    })
 }
 
 /// Returns whether the server has promised that it did not process the call (RFC 9113 §8.7).

@@ -150,6 +150,7 @@ pub(crate) fn revision(
     let replicas = addresses.iter().enumerate().map(|(at, address)| Replica {
         task: TaskKey::parse(&project, &format!("digits@{number}/replica[{at}]")).expect("a key"),
         address: address.to_string(),
+        path: Default::default(),
         attempt: 1,
     });
     RouteRevision {

@@ -310,7 +310,7 @@ pub fn published_port(argv: &[OsString]) -> Option<PublishedPort> {
 }
 
 /// Extracts the host address of the [published port](published_port) from an engine command line.
-pub fn published_address(argv: &[OsString]) -> Option<SocketAddrV4> {
+fn published_address(argv: &[OsString]) -> Option<SocketAddrV4> {
     let (address, _container_port) = option_value(argv, PUBLISH_OPTION)?.rsplit_once(':')?;
     address.parse().ok()
 }

@@ -8,17 +8,20 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use runyard_planted::{Bug, planted};
-use runyard_types::{AttemptKey, GpuMilli, GpuRequest, WHOLE_GPU, WorkerKey};
+use runyard_types::{AttemptKey, GpuMilli, GpuRequest, Parent, WHOLE_GPU, WorkerKey};
 
 use super::checkpoint::newest_checkpoint;
 use crate::command::{Placement, WorkerPlacement};
 use crate::entity::{
-    Attempt, CheckpointProgress, Eligibility, Liveness, Node, NodeDevice, SealProgress, Task,
-    TaskState, Worker, WorkerPhase,
+    Attempt, CheckpointProgress, Eligibility, Liveness, Node, NodeDevice, ReleaseVersion,
+    SealProgress, Task, TaskState, Worker, WorkerPhase,
 };
 use crate::error::CommandError;
 use crate::event::EventKind;
 use crate::state::{ApplyContext, CommandReply, State};
+
+/// Agents before this release neither run a relay nor connect to one.
+const FIRST_WITH_RELAYS: ReleaseVersion = ReleaseVersion(0, 7, 0);
 
 impl State {
     pub(crate) fn place(
@@ -29,6 +32,19 @@ impl State {
         CommandReply::Placed(
             placements.into_iter().map(|placement| self.place_one(ctx, placement)).collect(),
         )
+    }
+
+    /// Returns whether the task is a replica that every gateway could reach through a relay.
+    fn can_listen_on_loopback(&self, placement: &Placement) -> bool {
+        let is_involved = |node: &Node| {
+            placement.workers.iter().any(|worker| worker.node == node.name)
+                || !node.gateway.is_empty() && node.liveness != Liveness::Lost
+        };
+        let is_too_old =
+            |node: &Node| is_involved(node) && node.has_agent_before(FIRST_WITH_RELAYS);
+        self.version_has_relays()
+            && matches!(placement.task.parent, Parent::Revision { .. })
+            && !self.nodes.values().any(|node| is_too_old(node))
     }
 
     fn place_one(
@@ -69,6 +85,7 @@ impl State {
             })
         };
 
+        let listens_on_loopback = self.can_listen_on_loopback(&placement);
         let task = self.task_mut(&placement.task)?;
         let resources = task.resources.clone();
         task.attempts.push(Attempt {
@@ -112,6 +129,7 @@ impl State {
             device_usage: Vec::new(),
             hour_costs,
             checkpoints: checkpoint.map(resuming_from),
+            listens_on_loopback,
         });
 
         for (rank, (worker, share)) in placement.workers.iter().zip(shares).enumerate() {

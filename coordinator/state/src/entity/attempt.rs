@@ -76,6 +76,10 @@ pub struct Attempt {
     pub checkpoints: Option<Box<CheckpointProgress>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hang: Option<Box<HangRecord>>,
+    /// Whether it is a replica that is told to listen only on loopback. That never changes, so gateways
+    /// know how to reach it without asking its agent.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub listens_on_loopback: bool,
 }
 
 impl Attempt {

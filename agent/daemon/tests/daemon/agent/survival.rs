@@ -302,6 +302,7 @@ async fn in_flight_gateway_response_survives_agent_shutdown() {
         task: "digits@1/replica[0]".into(),
         address: replica(may_end).await,
         attempt: 1,
+        ..Default::default()
     };
     let revision = RouteRevision {
         number: 1,

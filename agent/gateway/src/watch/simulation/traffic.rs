@@ -358,6 +358,7 @@ fn revision(project: &ProjectName, number: u32, scenario: Scenario) -> RouteRevi
     let replica = |index| Replica {
         task: TaskKey::parse(project, &format!("shop@{number}/replica[{index}]")).expect("a key"),
         address: String::new(),
+        path: Default::default(),
         attempt: 1,
     };
     let mut spec = RouteRevision {

@@ -1,0 +1,204 @@
+//! Opens connections to a replica, directly or through its relay.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use http::Uri;
+use hyper_util::client::legacy::connect::{Connected, Connection};
+use hyper_util::rt::TokioIo;
+use runyard_transport::{NodeTls, task};
+use runyard_types::Digest;
+use socket2::{SockRef, TcpKeepalive};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_rustls::client::TlsStream;
+use tokio_util::either::Either;
+
+use crate::relay::{CONNECTED, Target};
+use crate::route::ReplicaPath;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+const SPARES_MAX: usize = 16;
+
+type RelayStream = Box<TlsStream<TcpStream>>;
+
+/// Connects to one replica.
+#[derive(Debug, Clone)]
+pub(crate) struct Dialer {
+    /// The replica's `host:port`.
+    pub(crate) address: String,
+    path: ReplicaPath,
+    tls: Option<NodeTls>,
+    /// Connections to the relay that have no target yet, so the replica does not see them. They keep
+    /// handshakes off the requests to a server that closes each connection, or that gets few.
+    spares: Arc<Mutex<Vec<RelayStream>>>,
+    keepalive: Option<TcpKeepalive>,
+}
+
+impl Dialer {
+    pub(crate) fn new(address: &str, path: ReplicaPath, tls: Option<NodeTls>) -> Self {
+        Self { address: address.to_owned(), path, tls, spares: Arc::default(), keepalive: None }
+    }
+
+    pub(crate) fn with_keepalive(&self, keepalive: TcpKeepalive) -> Self {
+        Self { keepalive: Some(keepalive), ..self.clone() }
+    }
+
+    pub(crate) async fn connect(&self) -> io::Result<ReplicaStream> {
+        let mut stream = timeout(CONNECT_TIMEOUT, self.open(Target::Host)).await??;
+        if let Some(keepalive) = &self.keepalive {
+            SockRef::from(&*stream.socket()).set_tcp_keepalive(keepalive)?;
+        }
+        Ok(stream)
+    }
+
+    /// Returns whether a server that was told to listen on loopback listens on all addresses.
+    pub(crate) async fn listens_beyond_loopback(&self) -> bool {
+        self.path != ReplicaPath::Direct
+            && matches!(timeout(CONNECT_TIMEOUT, self.open(Target::Wildcard)).await, Ok(Ok(_)))
+    }
+
+    async fn open(&self, target: Target) -> io::Result<ReplicaStream> {
+        Ok(ReplicaStream(match &self.path {
+            ReplicaPath::Direct => Either::Left(connect_tcp(&self.address).await?),
+            ReplicaPath::Loopback(port) => Either::Left(target.connect(*port).await?),
+            ReplicaPath::Relay { address, key } => {
+                Either::Right(Box::pin(self.open_relayed(address, *key, target)).await?)
+            }
+        }))
+    }
+
+    async fn open_relayed(
+        &self,
+        relay: &str,
+        key: Digest,
+        target: Target,
+    ) -> io::Result<RelayStream> {
+        let (stream, answer) = loop {
+            let spare = self.spares().pop();
+            let is_spare = spare.is_some();
+            let mut stream = match spare {
+                Some(spare) => spare,
+                None => self.handshake(relay, key).await?,
+            };
+            match request_target(&mut stream, target).await {
+                Ok(answer) => break (stream, answer),
+                // The relay may have been restarted.
+                Err(_) if is_spare => {}
+                Err(_) => return Err(io::Error::other("the node's relay refused this gateway")),
+            }
+        };
+
+        let (dialer, relay) = (self.clone(), relay.to_owned());
+        task::spawn("gateway spare", async move {
+            if let Ok(Ok(spare)) = timeout(CONNECT_TIMEOUT, dialer.handshake(&relay, key)).await {
+                let mut spares = dialer.spares();
+                spares.truncate(SPARES_MAX - 1);
+                spares.push(spare);
+            }
+        });
+        if answer == CONNECTED { Ok(stream) } else { Err(io::ErrorKind::ConnectionRefused.into()) }
+    }
+
+    async fn handshake(&self, relay: &str, key: Digest) -> io::Result<RelayStream> {
+        let tls = self.tls.as_ref().ok_or_else(|| io::Error::other("the gateway has no key"))?;
+        tls.connect(connect_tcp(relay).await?, key).await.map(Box::new)
+    }
+
+    fn spares(&self) -> MutexGuard<'_, Vec<RelayStream>> {
+        self.spares.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+async fn connect_tcp(address: &str) -> io::Result<TcpStream> {
+    let stream = TcpStream::connect(address).await?;
+    stream.set_nodelay(true)?;
+    Ok(stream)
+}
+
+async fn request_target(stream: &mut RelayStream, target: Target) -> io::Result<u8> {
+    move_to_this_thread(stream.get_mut().0)?;
+    stream.write_u8(target as u8).await?;
+    stream.flush().await?;
+    stream.read_u8().await
+}
+
+/// Makes this thread's runtime the one that polls the socket.
+pub(crate) fn move_to_this_thread(socket: &mut TcpStream) -> io::Result<()> {
+    let copy = SockRef::from(&*socket).try_clone()?;
+    *socket = TcpStream::from_std(copy.into())?;
+    Ok(())
+}
+
+/// Lets hyper's client connect to the replica, whatever the request's URI.
+impl tower::Service<Uri> for Dialer {
+    type Response = TokioIo<ReplicaStream>;
+    type Error = io::Error;
+    type Future = BoxFuture<'static, io::Result<Self::Response>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, _: Uri) -> Self::Future {
+        let dialer = self.clone();
+        Box::pin(async move { dialer.connect().await.map(TokioIo::new) })
+    }
+}
+
+/// A connection to a replica. What is written may wait for a flush.
+#[derive(Debug)]
+pub(crate) struct ReplicaStream(Either<TcpStream, RelayStream>);
+
+impl ReplicaStream {
+    pub(crate) fn socket(&mut self) -> &mut TcpStream {
+        match &mut self.0 {
+            Either::Left(socket) => socket,
+            Either::Right(relayed) => relayed.get_mut().0,
+        }
+    }
+
+    /// Returns whether data or the stream's end has left the socket, but has not been read.
+    pub(crate) fn has_buffered_input(&self) -> bool {
+        matches!(&self.0, Either::Right(relayed) if !relayed.get_ref().1.wants_read())
+    }
+}
+
+impl Connection for ReplicaStream {
+    fn connected(&self) -> Connected {
+        Connected::new()
+    }
+}
+
+impl AsyncRead for ReplicaStream {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_read(context, buffer)
+    }
+}
+
+impl AsyncWrite for ReplicaStream {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.0).poll_write(context, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_shutdown(context)
+    }
+}
