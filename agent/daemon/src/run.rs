@@ -253,6 +253,7 @@ async fn start_gateway(
     };
 
     let mut options = GatewayOptions::new(address, paths.gateway_dir());
+    options.url = config.gateway_url.as_ref().map(ToString::to_string).unwrap_or_default();
     options.listener = config.gateway_listener.clone();
     options.tls = tls.map(GatewayTls::server_config);
     options.node_tls = Some(node_tls);

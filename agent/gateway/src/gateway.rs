@@ -98,6 +98,8 @@ struct GatewayInner {
     shared: Arc<GatewayContext>,
     proxy: Arc<Proxy>,
     keys: KeyStore,
+    /// Whether other hosts can reach the gateway. A client's address does not tell, because of proxies.
+    is_exposed: bool,
     /// All deployments that are routed or still draining. Modified only by `set_routes`.
     deployments: Mutex<BTreeMap<DeploymentKey, Arc<Deployment>>>,
     replicas_in_use: ReplicasInUse,
@@ -117,6 +119,7 @@ impl Gateway {
         let listen_error = |source| GatewayError::Listen { address, source };
         let listener = listen(&options).await.map_err(listen_error)?;
         let address = listener.local_addr().map_err(listen_error)?;
+        let is_exposed = runyard_types::is_gateway_exposed(&address.to_string(), &options.url);
 
         let connections = Arc::new(OpenConnections::default());
         let proxy = Arc::new(Proxy {
@@ -145,7 +148,14 @@ impl Gateway {
         });
 
         let (deployments, replicas_in_use) = Default::default();
-        let inner = Arc::new(GatewayInner { shared, proxy, keys, deployments, replicas_in_use });
+        let inner = Arc::new(GatewayInner {
+            shared,
+            proxy,
+            keys,
+            is_exposed,
+            deployments,
+            replicas_in_use,
+        });
         let (writers, writers_stop) = (TaskTracker::new(), exit.child_token());
         task::spawn("gateway tick", exit.run_until_cancelled_owned(tick(Arc::clone(&inner))));
         let latches = write_latches(Arc::clone(&inner.shared), writers_stop.clone());
@@ -324,7 +334,8 @@ impl GatewayInner {
             // The keys come first, so that a new revision is never open.
             if let Some(route) = route {
                 let previous = self.proxy.routing_table.load();
-                deployment.keys.store(Arc::new(table.keys.add(route, &previous.keys)));
+                let ring = table.keys.add(route, &previous.keys, self.is_exposed);
+                deployment.keys.store(Arc::new(ring));
             }
             for (revision, replica) in deployment.update(route) {
                 self.replicas_in_use.add(Arc::clone(&replica));

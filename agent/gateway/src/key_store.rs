@@ -53,7 +53,7 @@ impl KeyStore {
         let Route { generation, keys_disabled_index, .. } = *route;
         let mut current = lock(&self.current);
 
-        if route.requires_key {
+        if route.requires_key && !route.is_open_on_loopback {
             let keys = route.keys.iter().filter(|key| !key.covers_project).cloned().collect();
             current.insert(
                 name,
@@ -65,9 +65,14 @@ impl KeyStore {
                 if !std::mem::replace(&mut last.is_kept, true) {
                     tracing::warn!(deployment = name, "keeping API keys that a restore has lost");
                 }
-                // An open route has only its project's keys.
+                // Such a route has only the keys of its project and of runs.
                 let keys = [&last.keys[..], &route.keys[..]].concat();
-                return Route { requires_key: true, keys, ..route.clone() };
+                return Route {
+                    requires_key: true,
+                    is_open_on_loopback: false,
+                    keys,
+                    ..route.clone()
+                };
             }
             current.remove(&name);
         }

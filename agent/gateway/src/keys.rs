@@ -7,8 +7,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
-use runyard_types::{API_KEY_PREFIX, DeploymentName, Digest, ProjectName};
+use runyard_types::{API_KEY_PREFIX, DeploymentName, Digest, ProjectName, URL_KEY_SEPARATOR};
 
 use crate::headers;
 use crate::response::Refusal;
@@ -24,6 +25,7 @@ pub(crate) struct KeyDirectory(BTreeMap<Digest, Vec<Arc<ApiKey>>>);
 #[derive(Debug, Default)]
 pub(crate) struct KeyRing {
     is_required: bool,
+    is_required_for_labels: bool,
     by_digest: BTreeMap<Digest, Arc<ApiKey>>,
 }
 
@@ -47,8 +49,8 @@ pub(crate) struct PresentedKeys {
 
 impl KeyDirectory {
     /// Adds the keys of `route`, and returns its deployment's ring. Keys that `previous` has keep the
-    /// state of their rate limits.
-    pub(crate) fn add(&mut self, route: &Route, previous: &Self) -> KeyRing {
+    /// state of their rate limits. A gateway is exposed if other hosts can reach it.
+    pub(crate) fn add(&mut self, route: &Route, previous: &Self, is_exposed: bool) -> KeyRing {
         let by_digest = route.keys.iter().map(|key| {
             let added = self.find(route, key).cloned().unwrap_or_else(|| {
                 let bucket = previous.find(route, key).map(|known| Arc::clone(&known.bucket));
@@ -64,7 +66,11 @@ impl KeyDirectory {
             });
             (key.digest, added)
         });
-        KeyRing { is_required: route.requires_key, by_digest: by_digest.collect() }
+        KeyRing {
+            is_required: route.requires_key && (is_exposed || !route.is_open_on_loopback),
+            is_required_for_labels: route.labels_require_key && is_exposed,
+            by_digest: by_digest.collect(),
+        }
     }
 
     fn find(&self, route: &Route, key: &RouteKey) -> Option<&Arc<ApiKey>> {
@@ -74,9 +80,15 @@ impl KeyDirectory {
     }
 
     /// Finds the keys in a request. A revoked key is recognized by its prefix.
-    pub(crate) fn presented_in(&self, request: &HeaderMap) -> PresentedKeys {
+    pub(crate) fn presented_in(&self, request: &Parts) -> PresentedKeys {
         let mut presented = PresentedKeys::default();
-        for (name, value) in request {
+        // A stage has its run's key in the URL. A key in a header takes precedence.
+        let first_segment = request.uri.path().split('/').nth(1).unwrap_or_default();
+        if let Some((_, key)) = first_segment.split_once(URL_KEY_SEPARATOR) {
+            presented.digests.push(Digest::of(key.as_bytes()));
+        }
+
+        for (name, value) in &request.headers {
             let Some(position) = KEY_HEADERS.iter().position(|it| it == name) else { continue };
             let text = match value.as_bytes() {
                 text if name == headers::API_KEY => text,
@@ -123,6 +135,7 @@ impl KeyRing {
         &self,
         keys: &PresentedKeys,
         request: &mut HeaderMap,
+        is_feedback: bool,
     ) -> Result<Option<&Arc<ApiKey>>, Refusal> {
         for (name, has_key) in KEY_HEADERS.iter().zip(keys.is_in_header) {
             if has_key {
@@ -130,12 +143,12 @@ impl KeyRing {
             }
         }
 
-        if !self.admits(keys) {
+        let key = self.find(keys);
+        if key.is_none() && (self.is_required || is_feedback && self.is_required_for_labels) {
             let error = "the API key is missing or invalid; send a key from `runyard deploy keys \
                          add` as `Authorization: Bearer KEY` or `x-api-key: KEY`";
             return Err(Refusal::new(StatusCode::UNAUTHORIZED, error));
         }
-        let key = self.find(keys);
         if let Some(name) = key.and_then(|key| HeaderValue::from_str(&key.name).ok()) {
             request.insert(headers::KEY_NAME, name);
         }

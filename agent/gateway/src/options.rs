@@ -16,6 +16,8 @@ use crate::health::HealthTiming;
 pub struct GatewayOptions {
     /// The address on which to listen for clients. Port 0 picks a free port.
     pub address: SocketAddr,
+    /// The URL under which clients reach the gateway, or empty if that is `address`.
+    pub url: String,
     /// If this has a socket, the gateway uses it instead of binding `address`. A
     /// [handover](crate::Gateway::hand_over) leaves the socket here.
     pub listener: ListenerSlot,
@@ -53,6 +55,7 @@ impl GatewayOptions {
         let header_timeout = Duration::from_secs(30);
         Self {
             address,
+            url: String::new(),
             listener: ListenerSlot::default(),
             handover_patience: Duration::from_secs(60),
             state_dir,

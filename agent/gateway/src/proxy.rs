@@ -204,7 +204,7 @@ impl Proxy {
     ) -> ControlFlow<Response<ResponseBody>, RoutedRequest> {
         let (keys, destination) = {
             let table = self.routing_table.load();
-            let keys = table.keys.presented_in(&parts.headers);
+            let keys = table.keys.presented_in(parts);
             let destination = table.find(parts, &keys, is_grpc);
             (keys, destination)
         };
@@ -320,9 +320,10 @@ fn authorize(
     // The header that pins a user to a revision may be the one that holds the API key, which
     // `authenticate` removes.
     let selection = RevisionSelection::from_headers(&request.headers, &split);
-    let key = keys.authenticate(presented, &mut request.headers)?;
+    let is_feedback = request.uri.path() == FEEDBACK_PATH;
+    let key = keys.authenticate(presented, &mut request.headers, is_feedback)?;
     let authorized = selection.map(|selection| (selection, key.map(|key| Arc::clone(&key.name))));
-    if request.uri.path() == FEEDBACK_PATH {
+    if is_feedback {
         return authorized;
     }
 

@@ -29,6 +29,12 @@ pub struct Route {
     pub drain_timeout_ms: u64,
     /// Requests need one of `keys`. If that list is empty, all requests are refused.
     pub requires_key: bool,
+    /// `requires_key` does not apply at a gateway that only its own host can reach.
+    #[serde(default)]
+    pub is_open_on_loopback: bool,
+    /// Feedback needs a key at a gateway that other hosts can reach, even without `requires_key`.
+    #[serde(default)]
+    pub labels_require_key: bool,
     pub keys: Vec<RouteKey>,
     /// The log index at which a user last disabled the keys, or 0. Indexes also grow across restores.
     #[serde(default)]

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use http::request::Parts;
 use http::{HeaderValue, StatusCode, Uri, header};
-use runyard_types::DeploymentName;
+use runyard_types::{DeploymentName, URL_KEY_SEPARATOR};
 
 use crate::deployment::Deployment;
 use crate::headers;
@@ -291,8 +291,9 @@ fn has_answered(deployment: &Deployment, grpc_target: &str) -> bool {
     store.has_grpc_target(&deployment.project, &deployment.name, grpc_target)
 }
 
-/// Splits `NAME` or `NAME@PROJECT`.
+/// Splits `NAME` or `NAME@PROJECT`, and drops a final `~KEY`.
 pub(crate) fn split_name(text: &str) -> (&str, Option<&str>) {
+    let text = text.split_once(URL_KEY_SEPARATOR).map_or(text, |(text, _key)| text);
     text.split_once('@').map_or((text, None), |(name, project)| (name, Some(project)))
 }
 

@@ -21,13 +21,18 @@ pub(crate) async fn push_desired(ctx: SessionContext, node: NodeName, sender: Se
         let Ok(permit) = sender.reserve().await else { return };
         changes.mark_unchanged();
         let now_ms = ctx.soft_state.leadership_age_ms();
-        if let Some(desired_set) = push_state.next_update(
-            &ctx.soft_state,
-            &ctx.replicated.local_view(),
-            ctx.identity.generation,
-            &node,
-            now_ms,
-        ) {
+        let update = {
+            let view = ctx.replicated.local_view();
+            push_state.next_update_with_run_keys(
+                &ctx.soft_state,
+                &view,
+                ctx.identity.generation,
+                &node,
+                now_ms,
+                || ctx.identity.encryption_key_for_state(&view.state).ok(),
+            )
+        };
+        if let Some(desired_set) = update {
             permit
                 .send(Box::new(ToAgent { message: Some(to_agent::Message::Desired(desired_set)) }));
         }

@@ -32,6 +32,7 @@ use runyard_types::{Cause, Digest, DurationMs, ProjectName, TaskKey};
 use self::restart::RunningReplicas;
 pub(crate) use self::restart::has_capacity_for_replacement;
 use self::rollout::next_command;
+use crate::deployment_access::check_access;
 use crate::expressions::TaskEnv;
 use crate::model_places::{for_followed_alias, without_idle_places};
 use crate::private_server::{check_tested_base, replica_variables};
@@ -193,6 +194,7 @@ pub(crate) fn deploy_stage_command(
     }
 
     let command = state.check_may_release(run).and_then(|()| {
+        check_access(state, &key.project, deploy)?;
         let spec = revision_spec(read_text, state, run, stage, deploy, task)?;
         let live = deployment.and_then(|it| it.serving_revision());
         let spec = without_idle_places(snapshots, &run.project, spec, live.map(|it| &it.spec));

@@ -4,10 +4,18 @@ use std::collections::BTreeMap;
 
 use runyard_pipeline::{Deploy, Stage, deployment_variable, variable_suffix};
 use runyard_state::State;
-use runyard_state::entity::{Liveness, Revision, Run, Task};
-use runyard_types::Protocol;
+use runyard_state::entity::{Liveness, Node, Revision, Run, Task};
+use runyard_types::{ProjectName, Protocol};
 
+use crate::deployment_access::has_old_gateway;
 use crate::routes;
+
+/// Returns the gateway at which the project's stages call its deployments.
+pub(crate) fn stage_gateway<'a>(state: &'a State, project: &ProjectName) -> Option<&'a Node> {
+    routes::project_gateways(state, project).min_by_key(|node| {
+        (node.liveness != Liveness::Ready, node.has_outdated_agent(), has_old_gateway(node))
+    })
+}
 
 /// Returns `RUNYARD_DEPLOYMENT_<NAME>`, the URL, for each deploy stage upstream of the task.
 pub(crate) fn address_variables(state: &State, run: &Run, task: &Task) -> Vec<(String, String)> {
@@ -19,9 +27,7 @@ pub(crate) fn address_variables(state: &State, run: &Run, task: &Task) -> Vec<(S
         if deploy.protocol == Protocol::None {
             return None;
         }
-        let gateway = routes::project_gateways(state, &run.project)
-            .min_by_key(|node| (node.liveness != Liveness::Ready, node.has_outdated_agent()))?;
-        let url = gateway.gateway_url()?;
+        let url = stage_gateway(state, &run.project)?.gateway_url()?;
 
         let name = &deploy.name;
         let path = state.deployment_path(&run.project, name);

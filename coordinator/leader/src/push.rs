@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use runyard_encryption::EncryptionKey;
 use runyard_proto::agent::DesiredSet;
 use runyard_replication::StateView;
 use runyard_state::State;
@@ -12,9 +13,9 @@ use runyard_state::entity::{Deployment, Node, Task};
 use runyard_transport::limits::MESSAGE_BYTES_MAX;
 use runyard_types::{NodeName, Parent};
 
-use crate::desired_set;
 use crate::replica_drain::ReplicaDrains;
 use crate::soft_state::LeaderSoftState;
+use crate::{desired_set, run_keys};
 
 /// Size limit of a desired set: the agent's maximum message size, less headroom for data that is
 /// added to its workers later.
@@ -51,6 +52,20 @@ impl PushState {
         node: &NodeName,
         now_ms: u64,
     ) -> Option<DesiredSet> {
+        self.next_update_with_run_keys(soft_state, view, cluster_generation, node, now_ms, || None)
+    }
+
+    /// Like [`Self::next_update`], with the keys by which stages call deployments. They are derived from
+    /// the cluster's `encryption_key`.
+    pub fn next_update_with_run_keys(
+        &mut self,
+        soft_state: &LeaderSoftState,
+        view: &StateView,
+        cluster_generation: u64,
+        node: &NodeName,
+        now_ms: u64,
+        encryption_key: impl FnOnce() -> Option<Arc<EncryptionKey>>,
+    ) -> Option<DesiredSet> {
         let inputs = DesiredSetInputs::for_node(&view.state, node);
         if inputs == self.last_inputs && inputs.is_some() {
             self.recheck_at_ms = None;
@@ -71,6 +86,7 @@ impl PushState {
         self.recheck_at_ms = None;
         self.last_inputs = inputs;
         let mut set = desired_set::desired_set(&view.state, view.index, cluster_generation, node);
+        run_keys::add_to_set(&mut set, &view.state, node, encryption_key);
         if self.drains.withhold_tombstones(&mut set, soft_state, &view.state, node, now_ms) {
             self.recheck_at_ms = Some(now_ms + DRAIN_POLL_MS);
         }

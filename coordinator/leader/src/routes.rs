@@ -10,6 +10,7 @@ use runyard_state::entity::{
 use runyard_types::{DurationMs, Name, ProjectName, Protocol};
 use serde::Serialize;
 
+use crate::deployment_access::has_old_gateway;
 use crate::replica_path;
 use crate::soft_state::LeaderSoftState;
 
@@ -80,7 +81,7 @@ pub fn gateways_keeping_keys(
     deployment: &Deployment,
 ) -> Vec<String> {
     let keeps_keys = |node: &&Node| {
-        deployment.api_keys.is_none()
+        !deployment.needs_key_on_loopback()
             && deployment.live_revisions().any(|revision| {
                 let key = (deployment.project.clone(), deployment.name.clone(), revision.number);
                 soft_state.node_revision_report(&node.name, &key).is_some_and(|it| it.keeps_keys)
@@ -98,7 +99,12 @@ pub(crate) fn routes(state: &State, node: &Node) -> Vec<wire::Route> {
     state
         .routed_deployments()
         .filter(|deployment| serves_project(state, node, &deployment.project))
-        .map(|deployment| route(state, node, deployment))
+        .map(|deployment| {
+            let mut route = route(state, node, deployment);
+            // An old gateway cannot protect the labels alone.
+            route.requires_key |= route.labels_require_key && has_old_gateway(node);
+            route
+        })
         .collect()
 }
 
@@ -126,7 +132,9 @@ fn route(state: &State, gateway: &Node, deployment: &Deployment) -> wire::Route 
         // The revision that gets the traffic if the gateway rolls back.
         serving: deployment.fallback().unwrap_or(0),
         drain_ms: serving.map_or(0, |revision| revision.spec.drain_timeout.0),
-        requires_key: deployment.api_keys.is_some(),
+        requires_key: deployment.needs_key(),
+        open_on_loopback: !deployment.needs_key_on_loopback(),
+        labels_require_key: deployment.labels_need_key(),
         keys: own_keys.chain(project_keys).collect(),
         adapters: adapters.map(|(input, _)| input).collect(),
         keys_disabled_index: deployment.keys_disabled_index,

@@ -134,6 +134,9 @@ pub(crate) fn v9_feature(pipeline: &Pipeline) -> Option<&'static str> {
     if !pipeline.implied_needs.is_empty() {
         return Some("`if` in a file that leaves out the `needs` on a gate");
     }
+    if pipeline.stages.iter().any(|it| it.deploy().is_some_and(|deploy| deploy.is_public)) {
+        return Some("`public`");
+    }
     if pipeline.definitions().any(|it| !it.allowed.is_empty()) {
         return Some("`allow`");
     }

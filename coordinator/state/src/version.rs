@@ -254,6 +254,7 @@ pub(crate) const V8: u32 = 8;
 /// * A gang's output can be merged from all workers, the first of which wins equal paths.
 /// * A user token has the sessions of the browsers that logged in with it.
 /// * A replica's attempt records that it listens only on loopback.
+/// * A deploy stage makes its deployment private or `public`. Disabling its keys does not open a private one.
 pub(crate) const V9: u32 = 9;
 
 /// The state version to which a leader raises an older state before it serves or runs controllers.

@@ -668,6 +668,11 @@ impl State {
         self.version >= V9
     }
 
+    /// Returns whether a deploy stage makes its deployment private, unless it has `public: true`.
+    pub fn version_closes_deployments(&self) -> bool {
+        self.version >= V9
+    }
+
     /// Returns whether `Deploy` can have questions.
     pub fn version_has_deploy_questions(&self) -> bool {
         self.version >= V9

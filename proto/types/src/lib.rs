@@ -51,7 +51,8 @@ pub use reads::{OpenedFiles, TaskReads};
 pub use resources::{DeviceMemory, GpuRequest, Launch, Resources};
 pub use serving::{
     API_KEY_PREFIX, DriftWatch, FeedbackWatch, FieldWatch, LatencyWatch, OnAlarm, Protocol,
-    QualityWatch, RequestCounts, TrafficSettings, WatchSettings,
+    QualityWatch, RequestCounts, TrafficSettings, URL_KEY_SEPARATOR, WatchSettings,
+    is_gateway_exposed,
 };
 pub use states::Cause;
 pub use status::{ExitReport, Outcome};

@@ -1,5 +1,7 @@
 //! Settings of a deployment that the pipeline file, the replicated state and the gateway share.
 
+use std::net::{IpAddr, SocketAddr};
+
 use serde::{Deserialize, Serialize};
 
 use crate::units::DurationMs;
@@ -211,6 +213,23 @@ pub enum OnAlarm {
 
 /// The start of each API key that the CLI generates.
 pub const API_KEY_PREFIX: &str = "ryk_";
+/// Separates a deployment from an API key in the first segment of a URL's path.
+pub const URL_KEY_SEPARATOR: char = '~';
+
+/// Returns whether other hosts can reach a gateway that listens on `IP:PORT`. Its `url`, which may be
+/// empty, can be that of a proxy.
+pub fn is_gateway_exposed(listen: &str, url: &str) -> bool {
+    let is_loopback = |ip: IpAddr| ip.to_canonical().is_loopback();
+    let authority = url.split_once("://").map_or(url, |(_, authority)| authority);
+    let host = match authority.strip_prefix('[') {
+        Some(rest) => rest.split(']').next(),
+        None => authority.split(':').next(),
+    };
+
+    let is_local_url = url.is_empty()
+        || host.is_some_and(|host| host == "localhost" || host.parse().is_ok_and(is_loopback));
+    !(is_local_url && listen.parse::<SocketAddr>().is_ok_and(|it| is_loopback(it.ip())))
+}
 
 /// Counts of the requests that replicas have answered, and of the tokens that they have reported.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

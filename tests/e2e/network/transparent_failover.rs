@@ -47,7 +47,8 @@ fn f12_f13_leader_loss_does_not_interrupt_model_serving_or_log_following() {
         let surroundings =
             HaClusterOptions { network: Some(network), offer, ..HaClusterOptions::default() };
         let mut group = HaCluster::start_in(surroundings, BINARY, 3, 1);
-        let served = repository(&group, "served", &scored_model_pipeline("served", SERVED));
+        let public = format!("{SERVED}      public: true\n");
+        let served = repository(&group, "served", &scored_model_pipeline("served", &public));
         write_files(&served, &[("rows.csv", &scored_model_rows())]);
         group.cli(&served, &["run", "--wait"]).exits(0);
         let run = group.submit(&repository(&group, "long", LONG));

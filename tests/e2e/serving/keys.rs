@@ -1,8 +1,8 @@
 //! API keys and their rate limits.
 
-use runyard_harness::wait_for;
+use runyard_harness::{Cluster, reserve_address, wait_for};
 
-use super::fixture::{Shop, TIMEOUT, predict};
+use super::fixture::{BINARY, HEADER, Shop, TIMEOUT, predict};
 
 #[test]
 fn keys_close_a_deployment_until_they_are_disabled() {
@@ -35,6 +35,34 @@ fn keys_close_a_deployment_until_they_are_disabled() {
     wait_for_status(&web, 401);
     keys(&["disable", "shop", "--yes"]).exits(0);
     wait_for_status("wrong", 200);
+    shop.stop();
+}
+
+#[test]
+fn gateway_on_all_addresses_admits_only_the_runs_stages_until_the_deployment_is_public() {
+    const STAGES: &str = r#"  serve:
+    deploy: { name: shop, model: shop@1, run: exec python3 -S server.py }
+  smoke:
+    needs: serve
+    run: python3 -S -c 'import sys, urllib.request as r; r.urlopen(sys.argv[1])' "$RUNYARD_DEPLOYMENT_SHOP/predict"
+"#;
+    let gateway = reserve_address([127, 0, 0, 1].into()).expect("a free port");
+    let listen = format!("0.0.0.0:{}", gateway.port());
+    let flags = ["--gateway", listen.as_str()];
+    let shop = Shop::on(Cluster::builder(BINARY).agents(1).agent_flags(&flags).start());
+    shop.write(&[("runyard.yaml", &format!("{HEADER}{STAGES}"))]);
+
+    let first = shop.cli(&["run", "--wait"]).exits(0);
+    assert!(first.to_string().contains("runyard deploy keys add shop"), "{first}");
+    assert_eq!(predict(gateway, "", &[]).0, 401);
+
+    shop.configure(&["run: exec python3 -S server.py", "public: true"]);
+    shop.deploy("one");
+    shop.cli(&["deploy", "keys", "add", "shop", "labels"]).exits(0);
+    wait_for("a public deployment", TIMEOUT, || match predict(gateway, "", &[]) {
+        (200, _) => Ok(()),
+        other => Err(format!("{other:?}")),
+    });
     shop.stop();
 }
 

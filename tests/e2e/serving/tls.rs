@@ -166,7 +166,7 @@ fn operators_certificate_is_reported_and_replaced_once_both_files_are_renewed() 
     let flags =
         ["--gateway-cert", &chain, "--gateway-key", &key, "--gateway-url=https://models.test"];
     let shop = Shop::on(Cluster::builder(BINARY).agents(1).gateway().agent_flags(&flags).start());
-    shop.configure(&["run: exec python3 -S server.py"]);
+    shop.configure(&["run: exec python3 -S server.py", "public: true"]);
     shop.deploy("one");
     shop.wait_until("the public URL", |it| it["addresses"][0] == "https://models.test/shop/");
     let request = format!("--fail --connect-to ::{} https://models.test/shop/", shop.gateway());

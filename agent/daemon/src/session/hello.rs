@@ -2,6 +2,7 @@
 
 use runyard_proto::agent as wire;
 use runyard_runtime::environment::find_python;
+use runyard_types::is_gateway_exposed;
 
 use super::SessionContext;
 use crate::config::AgentConfig;
@@ -41,18 +42,20 @@ impl StaticInventory {
     pub(crate) fn to_message(&self, ctx: &SessionContext) -> wire::Inventory {
         let config = &ctx.config;
         let address = ctx.client.node_address.borrow().clone();
-        let gateway_url = ctx
-            .gateway
-            .as_ref()
-            .and_then(|gateway| config.public_gateway_url(gateway.address(), &address));
         let gateway = ctx.gateway.as_ref().map(|gateway| {
             let listen = gateway.address();
-            if listen.ip().is_unspecified() {
-                format!("{address}:{}", listen.port())
+            let url = config.public_gateway_url(listen, &address).map(|url| url.to_string());
+            let at_node = format!("{address}:{}", listen.port());
+            if !listen.ip().is_unspecified() {
+                (listen.to_string(), url.unwrap_or_default())
+            } else if is_gateway_exposed(&at_node, url.as_deref().unwrap_or_default()) {
+                (at_node, url.unwrap_or_default())
             } else {
-                listen.to_string()
+                // The node's loopback address would hide that other hosts can reach the gateway.
+                (listen.to_string(), url.unwrap_or_else(|| format!("http://{at_node}")))
             }
         });
+        let (gateway, gateway_url) = gateway.unwrap_or_default();
 
         wire::Inventory {
             cpu_milli: self.cpu_milli,
@@ -62,8 +65,8 @@ impl StaticInventory {
             networks: config.networks.clone(),
             isolation: describe_isolation(ctx),
             address,
-            gateway: gateway.unwrap_or_default(),
-            gateway_url: gateway_url.as_ref().map(ToString::to_string).unwrap_or_default(),
+            gateway,
+            gateway_url,
             platform: self.platform.clone(),
             containers: ctx.containers.engine_name(),
             mounts: config.mounts.iter().map(|path| path.display().to_string()).collect(),

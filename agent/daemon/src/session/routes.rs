@@ -39,6 +39,8 @@ fn parse_route(route: &wire::Route, generation: u64) -> Result<Route, String> {
         fallback_revision: route.serving,
         drain_timeout_ms: route.drain_ms,
         requires_key: route.requires_key,
+        is_open_on_loopback: route.open_on_loopback,
+        labels_require_key: route.labels_require_key,
         keys: route.keys.iter().filter_map(parse_key).collect(),
         keys_disabled_index: route.keys_disabled_index,
         generation,

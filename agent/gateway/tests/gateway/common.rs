@@ -171,6 +171,8 @@ pub(crate) fn route(serving: u32, revisions: Vec<RouteRevision>) -> Route {
         fallback_revision: serving,
         drain_timeout_ms: 60_000,
         requires_key: false,
+        is_open_on_loopback: false,
+        labels_require_key: false,
         keys_disabled_index: 0,
         generation: 1,
         keys: Vec::new(),

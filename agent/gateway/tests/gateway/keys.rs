@@ -2,7 +2,7 @@
 
 use http::Request;
 use http_body_util::Full;
-use runyard_gateway::{RateLimit, Route, RouteKey};
+use runyard_gateway::{GatewayOptions, RateLimit, Route, RouteKey};
 use runyard_types::{Digest, DurationMs};
 
 use crate::common::{Answer, Backend, Env, revision, route, with_status};
@@ -40,6 +40,31 @@ async fn requests_and_feedback_need_a_current_key() {
     assert_eq!(env.get_with("/digits/", &key).await.body, "hello");
     env.gateway.set_routes(vec![Route { keys: Vec::new(), ..protected(&backend) }]);
     assert_eq!(env.get_with("/digits/", &key).await.status, 401);
+}
+
+#[tokio::test]
+async fn private_requests_and_public_labels_need_a_key_only_beyond_loopback() {
+    let backend = Backend::saying("hello").await;
+    for (url, is_exposed) in
+        [("", false), ("http://[::1]:80", false), ("https://models.test", true)]
+    {
+        let folder = tempfile::tempdir().expect("a folder");
+        let env = Env::start_with(folder, |it| GatewayOptions { url: url.into(), ..it }).await;
+        let is_refused = async |path: &str| env.get(path).await.status == 401;
+        for requires_key in [true, false] {
+            env.gateway.set_routes(vec![Route {
+                requires_key,
+                is_open_on_loopback: true,
+                labels_require_key: true,
+                ..protected(&backend)
+            }]);
+
+            assert_eq!(is_refused("/digits/").await, is_exposed && requires_key, "{url}");
+            assert_eq!(is_refused("/digits/-/feedback").await, is_exposed, "{url}");
+            assert_eq!(is_refused("/digits~wrong/-/feedback").await, is_exposed, "{url}");
+            assert!(!is_refused("/digits~web-secret/-/feedback").await, "{url}");
+        }
+    }
 }
 
 #[tokio::test]

@@ -112,7 +112,7 @@ fn submission_is_refused_with_a_remedy() {
 }
 
 #[test]
-fn first_run_with_an_optional_input_is_accepted_and_warns_of_open_labels() {
+fn first_run_with_an_optional_input_is_accepted() {
     let text = "version: 3
 name: p
 triggers: { dataset: fresh }
@@ -124,9 +124,4 @@ stages:
     let state = Cluster::live().env.state;
 
     assert_eq!(state.check_captures(&project(), &pipeline, &pipeline), Ok(()));
-    assert!(state.open_label_warnings(&project(), &pipeline)[0].contains("d has no API key"));
-
-    let text = text.replace("m@1, run: x", "m@1, publish: x");
-    let published = runyard_pipeline::parse("runyard.yaml", &text).expect("valid").pipeline;
-    assert!(state.open_label_warnings(&project(), &published).is_empty());
 }

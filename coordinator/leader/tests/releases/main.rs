@@ -1,5 +1,6 @@
 //! Tests the release policy: the leader's decisions and the state machine, without processes.
 
+mod access;
 mod age;
 mod awaited_person;
 mod capture;

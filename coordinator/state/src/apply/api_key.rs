@@ -6,7 +6,7 @@ use std::sync::Arc;
 use runyard_types::{Name, ProjectName};
 
 use crate::command::{ApiKeyChange, ChangeApiKeys, ChangeProjectKeys};
-use crate::entity::{ApiKey, Deployment};
+use crate::entity::{ApiKey, Deployment, DeploymentAccess};
 use crate::error::CommandError;
 use crate::event::EventKind;
 use crate::state::{ApplyContext, CommandReply, State};
@@ -115,15 +115,31 @@ impl State {
             }
             ApiKeyChange::Remove { name } => remove(deployment.api_keys.as_mut(), &name)?,
             ApiKeyChange::Require { .. } => {
+                if deployment.access == DeploymentAccess::Public && !deployment.is_removed() {
+                    return Err(CommandError::precondition(format!(
+                        "{target} is public; remove `public: true` from its deploy stage, and run that"
+                    )));
+                }
                 deployment.api_keys.get_or_insert_default();
                 "closed to requests without a key".to_owned()
             }
             ApiKeyChange::Disable => {
-                deployment.api_keys = None;
+                let had_keys = deployment.api_keys.take().is_some();
+                if had_keys
+                    && deployment.access == DeploymentAccess::Undeclared
+                    && self.version_closes_deployments()
+                {
+                    deployment.access = DeploymentAccess::Private;
+                }
                 if self.version_records_disabled_keys() {
                     deployment.keys_disabled_index = ctx.index;
                 }
-                "opened to requests without a key".to_owned()
+                match deployment.access {
+                    DeploymentAccess::Undeclared => "opened to requests without a key".to_owned(),
+                    DeploymentAccess::Private | DeploymentAccess::Public => {
+                        "all keys removed".to_owned()
+                    }
+                }
             }
         };
 

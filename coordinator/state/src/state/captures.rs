@@ -206,28 +206,6 @@ impl State {
         describe_shorter_keep(current, settings, oldest, now)
     }
 
-    /// Warns of each deployment without API keys whose feedback labels can change production.
-    pub fn open_label_warnings(&self, project: &ProjectName, pipeline: &Pipeline) -> Vec<String> {
-        let warnings = pipeline.stages.iter().filter_map(|stage| {
-            let StageKind::Deploy(deploy) = &stage.kind else { return None };
-            let (name, to) = (&deploy.name, &deploy.capture.as_ref()?.to);
-            let has_keys = self.deployment(project, name).is_some_and(|it| it.api_keys.is_some());
-            let labels_act = deploy.options.watch.on_alarm != OnAlarm::Notify
-                || pipeline.triggers.dataset.contains(to)
-                || self.privileged_pipeline_watching(project, to).is_some();
-            let has_feedback_route = deploy.options.publish.is_none();
-
-            (has_feedback_route && labels_act && !has_keys).then(|| {
-                format!(
-                    "stage {}: {name} has no API key, so any client of its gateways can send the labels \
-                     that get it retrained or rolled back; add one with `runyard deploy keys add`",
-                    stage.name
-                )
-            })
-        });
-        warnings.collect()
-    }
-
     /// Checks that a user or a run may add a version to the dataset.
     ///
     /// # Errors

@@ -114,7 +114,7 @@ pub(crate) fn read_deploy(
     });
 
     if protocol == Protocol::None {
-        let keys = ["port", "rollout", "watch", "gateway", "keep-warm"];
+        let keys = ["port", "rollout", "watch", "gateway", "keep-warm", "public"];
         reject_keys(cx, fields, &keys, "with `protocol: none`, which takes no requests");
     }
 
@@ -148,6 +148,7 @@ pub(crate) fn read_deploy(
         capture: capture.map(Box::new),
         tier: read_tier(cx, fields),
         priority: None,
+        is_public: fields.get("public").and_then(|node| cx.boolean(node, "`public`")) == Some(true),
     })
 }
 

@@ -40,6 +40,9 @@ schema_maps! {
         /// production deployment serves. Required if a later stage deploys the same model. Default:
         /// `production`.
         tier: Option<Tier>,
+        /// Whether anyone may call the deployment without an API key. Labels from other hosts still
+        /// need one. Default: `false`, so a gateway that other hosts can reach asks for a key.
+        public: Option<bool>,
         /// Fills in `run`, `ready` and, with an `image`, `port` for a well-known server. Explicit
         /// keys take precedence. Default: none.
         preset: Option<Preset>,

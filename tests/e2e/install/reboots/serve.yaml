@@ -6,4 +6,5 @@ stages:
     deploy:
       name: shop
       model: shop@1
+      public: true
       run: exec python3 -m http.server --bind $HOST --directory $RUNYARD_MODEL $PORT

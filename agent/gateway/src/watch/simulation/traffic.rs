@@ -137,6 +137,8 @@ impl Rollout {
             fallback_revision: 1,
             drain_timeout_ms: 0,
             requires_key: false,
+            is_open_on_loopback: false,
+            labels_require_key: false,
             keys_disabled_index: 0,
             generation: 1,
             keys: Vec::new(),

@@ -36,14 +36,20 @@ pub(crate) fn short_commit(git: &v1::Git) -> String {
 pub(crate) fn describe_endpoints(run: &v1::Run) -> Vec<String> {
     let tasks = run.stages.iter().flat_map(|stage| &stage.tasks);
     let describe = |endpoint: &v1::DeploymentEndpoint| {
-        let v1::DeploymentEndpoint { deployment, addresses, requires_key } = endpoint;
+        let v1::DeploymentEndpoint { deployment, addresses, requires_key, lacks_key } = endpoint;
         if addresses.is_empty() {
             return format!(
                 "{deployment} has no URL, because no node runs a gateway; start an agent with \
                  `--gateway IP:PORT`"
             );
         }
-        let key = if *requires_key { ", with an API key" } else { "" };
+        let key = match (*requires_key, *lacks_key) {
+            (_, true) => {
+                format!(", with an API key from `runyard deploy keys add {deployment} CLIENT`")
+            }
+            (true, false) => ", with an API key".to_owned(),
+            (false, false) => String::new(),
+        };
         format!("{deployment} answers at {}{key}", addresses.join(" and "))
     };
     tasks.filter_map(|task| task.endpoint.as_ref()).map(describe).collect()

@@ -348,11 +348,7 @@ fn model_cell(deployment: &v1::Deployment, revision: &v1::Revision) -> Cell {
 
 fn describe_key_requirement(deployment: &v1::Deployment) -> String {
     match deployment.gateways_keeping_keys.as_slice() {
-        [] if deployment.requires_key => "required".to_owned(),
-        [] if !deployment.project_key_names.is_empty() => {
-            "not required; the project's keys do not close it".to_owned()
-        }
-        [] => String::new(),
+        [] => deployment.key_requirement.clone(),
         nodes => format!(
             "lost in a restore, but still required on {}; see `runyard deploy keys ls {}`",
             nodes.join(", "),

@@ -14,7 +14,7 @@ const PERIODS: [(&str, u64); 4] =
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum KeysCommand {
-    /// Create a key and print it; from a deployment's first key on, every request needs one
+    /// Create a key and print it; from then on every request needs one, unless the deployment is public
     Add(NewKey),
     /// List the keys that may call a deployment
     Ls {
@@ -31,7 +31,7 @@ pub(super) enum KeysCommand {
         #[arg(long)]
         before_deploy: bool,
     },
-    /// Remove all keys and accept requests without one
+    /// Remove all keys; a gateway on loopback then needs none
     Disable {
         /// Deployment name
         deployment: String,
@@ -97,7 +97,7 @@ pub(super) async fn run(env: &CommandContext, client: &Client, command: KeysComm
                 .await?
         }
         KeysCommand::Disable { deployment } => {
-            env.confirm(&format!("remove all keys of {deployment} and let anyone call it?"))?;
+            env.confirm(&format!("remove all keys of {deployment}?"))?;
             let request = &v1::ApiKeysRequest { project, deployment };
             client
                 .write(
@@ -160,6 +160,10 @@ async fn add(env: &CommandContext, client: &Client, new: NewKey) -> Result<()> {
             client.project
         ));
         note_open_deployments(env, &keys);
+    } else if keys.is_public {
+        env.printer.note(&format!(
+            "the key is shown only once; {deployment} stays public, so only its labels need it"
+        ));
     } else {
         env.printer.note(&format!(
             "the key is shown only once; requests to {deployment} now need `Authorization: Bearer KEY`"
@@ -220,16 +224,18 @@ impl KeyList {
             "The project has no project-wide keys; name a deployment to list its keys.".to_owned()
         } else if !self.keys.gateways_keeping_keys.is_empty() {
             format!(
-                "A restore has lost the keys, but the gateways on {} still ask for them. Any other gateway \
-                 is open.\nReplace them all with `runyard deploy keys add`, or open the deployment with \
+                "A restore has lost the keys, but the gateways on {} still ask for them. No other gateway \
+                 knows them.\nReplace them all with `runyard deploy keys add`, or remove them with \
                  `runyard deploy keys disable`.",
                 self.keys.gateways_keeping_keys.join(", ")
             )
+        } else if self.keys.is_public {
+            "The deployment is public; only labels from other hosts need a key.".to_owned()
         } else if self.keys.required {
-            "No keys, so every request is refused; add one, or use `runyard deploy keys disable`."
+            "No keys, so requests are refused; add one, or write `public: true` in the deploy stage."
                 .to_owned()
         } else if self.keys.project_keys.is_empty() {
-            "No keys; the deployment is open to every client.".to_owned()
+            "No keys; the deployment is open to every client of its gateways.".to_owned()
         } else {
             "The deployment is open to every client; close it with `runyard deploy keys require`."
                 .to_owned()

@@ -1,12 +1,13 @@
 //! Lists and changes the API keys of a deployment or a project.
 
+use runyard_leader::deployment_access::requires_key;
 use runyard_leader::routes::{check_gateways_support_project_keys, gateways_keeping_keys};
 use runyard_proto::v1;
 use runyard_requests::auth::authentication::Principal;
 use runyard_requests::grpc_status::proposal_status;
 use runyard_requests::names;
 use runyard_requests::proposals::propose_idempotent;
-use runyard_state::entity::{ApiKey, RateLimit};
+use runyard_state::entity::{ApiKey, DeploymentAccess, RateLimit};
 use runyard_state::{ApiKeyChange, ChangeApiKeys, ChangeProjectKeys, Command};
 use runyard_types::{Digest, DurationMs, Name};
 use tonic::{Response, Status};
@@ -27,7 +28,11 @@ pub(super) async fn list(
     let keys = v1::ApiKeys { index: view.index, project_keys, ..v1::ApiKeys::default() };
     if deployment.is_empty() {
         let routed = view.state.routed_deployments();
-        let open = routed.filter(|it| it.project == project && it.api_keys.is_none());
+        let open = routed.filter(|it| {
+            it.project == project
+                && it.access != DeploymentAccess::Public
+                && !requires_key(&view.state, it)
+        });
         let open_deployments = open.map(|it| it.name.to_string()).collect();
         return Ok(Response::new(v1::ApiKeys { open_deployments, ..keys }));
     }
@@ -38,7 +43,8 @@ pub(super) async fn list(
     })?;
     Ok(Response::new(v1::ApiKeys {
         items: deployment.api_keys.iter().flatten().map(describe).collect(),
-        required: deployment.api_keys.is_some(),
+        required: requires_key(&view.state, deployment),
+        is_public: deployment.access == DeploymentAccess::Public,
         gateways_keeping_keys: gateways_keeping_keys(&ctx.soft_state, &view.state, deployment),
         ..keys
     }))

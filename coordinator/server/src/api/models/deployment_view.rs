@@ -6,6 +6,7 @@ use runyard_consensus::RaftRole;
 use runyard_evaluation::watch::{FeedbackDifference, FeedbackSums, ScoreSums};
 use runyard_leader::deploy::health;
 use runyard_leader::deploy::starting_server::starting_server;
+use runyard_leader::deployment_access::{describe_key_requirement, requires_key};
 use runyard_leader::routes::{deployment_urls, gateways_keeping_keys, replica_address};
 use runyard_pipeline::git_requirements::without_credentials;
 use runyard_proto::agent::{self as wire, RevisionReport};
@@ -90,7 +91,11 @@ pub(super) fn deployment(
         }),
         capture: super::capture_view::status(ctx, state, deployment),
         published: deployment.is_published(),
-        requires_key: deployment.api_keys.is_some(),
+        requires_key: protocol != Protocol::None && requires_key(state, deployment),
+        key_requirement: match protocol {
+            Protocol::Http | Protocol::Grpc => describe_key_requirement(state, deployment),
+            Protocol::None => String::new(),
+        },
         project_key_names: state
             .project_keys(&deployment.project)
             .map(|(name, _)| name.to_string())

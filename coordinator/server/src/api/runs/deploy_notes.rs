@@ -1,6 +1,7 @@
 //! What a deploy task's views say about its deployment, beyond the task's own reason.
 
 use runyard_leader::deploy::warnings::rollout_wait_warning;
+use runyard_leader::deployment_access::{lacks_key, requires_key};
 use runyard_leader::routes::deployment_urls;
 use runyard_leader::soft_state::LeaderSoftState;
 use runyard_proto::v1;
@@ -137,7 +138,8 @@ pub(super) fn endpoint(state: &State, task: &Task) -> Option<v1::DeploymentEndpo
     (takes_requests && task.state == TaskState::Succeeded).then(|| v1::DeploymentEndpoint {
         deployment: name.to_string(),
         addresses: deployment_urls(state, deployment),
-        requires_key: deployment.api_keys.is_some(),
+        requires_key: requires_key(state, deployment),
+        lacks_key: lacks_key(state, deployment),
     })
 }
 

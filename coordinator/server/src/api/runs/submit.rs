@@ -9,6 +9,7 @@ use std::sync::Arc;
 use runyard_controllers::resolve::UncheckedResult;
 use runyard_controllers::sweep::check_earlier_sweeps;
 use runyard_leader::deploy::warnings::deploy_stage_warnings;
+use runyard_leader::deployment_access::check_access;
 use runyard_leader::release::{CodeSnapshots, pipeline_to_record};
 use runyard_leader::reuse::select_for_reuse;
 use runyard_leader::run_policy::concurrency_groups;
@@ -296,7 +297,6 @@ pub(crate) fn validate_except_secrets(
         request,
         file_name(request),
     );
-    let label_warnings = ctx.replicated.local_view().state.open_label_warnings(&project, &pipeline);
     // The run does not need the triggers.
     pipeline.triggers = Default::default();
 
@@ -431,7 +431,9 @@ pub(crate) fn validate_except_secrets(
     }
     if no_promote.is_none() && shell.is_none() {
         warnings.extend(omitted_deploy_warnings(&pipeline, &full_pipeline));
-        warnings.extend(label_warnings);
+        for deploy in pipeline.stages.iter().filter_map(Stage::deploy) {
+            check_access(&view.state, &project, deploy).map_err(Status::failed_precondition)?;
+        }
         warnings.extend(untrusted_labels::submission_warnings(&view.state, &project, &pipeline));
     }
 

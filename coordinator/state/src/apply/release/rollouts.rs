@@ -1,6 +1,7 @@
 //! Revisions of deployments, from their creation to their replicas. `revision` has the one function
 //! that sets the serving revision.
 
+mod access;
 mod deploy;
 mod evidence;
 mod follow;

@@ -66,6 +66,7 @@ function Subtitle({ deployment }: { deployment: Deployment }) {
       {hasGatewayTraffic(deployment) && (addresses.length === 0
         ? <span class="warn">No node runs a gateway, so this deployment has no address.</span>
         : addresses.map((it) => <span key={it} class="short-hash"><code>{it}</code><CopyButton text={it} label="Copy the address" /></span>))}
+      {deployment.key_requirement && <span>API key: {deployment.key_requirement}</span>}
     </div>
   );
 }

@@ -123,7 +123,7 @@ impl State {
     }
 
     /// Ends a deploy stage that asks for the serving revision `number`, and gives that its `size` and
-    /// the deployment its `capture:` and `priority`.
+    /// the deployment its `capture:`, `priority` and `public`.
     pub(super) fn finish_deploy_by_scaling(
         &mut self,
         ctx: &mut ApplyContext,
@@ -135,7 +135,11 @@ impl State {
         let run = task.run().map(ToString::to_string).unwrap_or_default();
         self.adopt_webhooks(task, name);
         let scaling = self.resize_serving_revision(ctx, (&task.project, name), size, &run);
-        let settings = [self.set_capture(ctx, task), self.set_replica_priority(task)];
+        let settings = [
+            self.set_capture(ctx, task),
+            self.set_replica_priority(task),
+            self.set_access(ctx, task),
+        ];
         let changes = settings.into_iter().flatten().map(|change| format!("and {change}"));
         let actions: Vec<String> = scaling.into_iter().chain(changes).collect();
         if actions.is_empty() {

@@ -109,7 +109,8 @@ impl State {
         let size = spec.size();
         let serving = deployment.and_then(|deployment| deployment.serving_revision());
         let keeps_settings = serving.is_some_and(|serving| serving.size() == size)
-            && deployment.is_some_and(|deployment| deployment.priority == deploy.priority)
+            && deployment
+                .is_some_and(|it| it.priority == deploy.priority && it.keeps_access(deploy))
             && self.keeps_capture(project, deploy);
         let identical_revision = self.identical_serving_revision(
             deployment_key,
@@ -231,6 +232,7 @@ impl State {
             let cause = RevisionCause::DeployStage(task.clone());
             let number = self.start_revision(ctx, deployment_key, release.spec, cause, record)?;
             self.set_replica_priority(task);
+            self.set_access(ctx, task);
             CommandReply::Revision(number)
         };
 
