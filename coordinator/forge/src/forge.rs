@@ -120,6 +120,20 @@ impl Forge {
         })
     }
 
+    /// Returns whether the repository is public now. It counts as public unless the forge says that it is
+    /// private, so GitLab's `internal`, which admits every account, does too.
+    pub async fn is_public(&self) -> Result<bool, ForgeError> {
+        match self.api.get::<Value>("read the repository", &self.repository_path).await {
+            Ok(project) if self.api.kind == ForgeKind::GitLab => {
+                Ok(project["visibility"] != "private")
+            }
+            // Gitea's `internal` is a repository that only the members of its private owner see.
+            Ok(repository) => Ok(repository["private"] != true && repository["internal"] != true),
+            Err(error) if error.has_status(403) || error.has_status(404) => Ok(true),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Returns whether the comment's author may push to the repository now.
     pub async fn author_can_write(&self, comment: &Comment) -> Result<bool, ForgeError> {
         // The account was deleted, or is not a user of this forge.

@@ -119,6 +119,22 @@ fn delivery_waits_for_a_rate_limit_of_gitlab() {
     check_rate_limit(MockKind::GitLab, "lab");
 }
 
+#[test]
+fn comment_on_a_public_repository_links_to_a_failed_log_and_quotes_none_of_it() {
+    if skip_without(&["git"]) {
+        return;
+    }
+    let cluster = start_cluster();
+    let file = pipeline("open", "", "  test: { run: \"echo patient-$((40 + 2)); exit 1\" }\n");
+    let repository = Repository::connect(&cluster, MockKind::GitHub, "open", &[(FILE, &file)]);
+    repository.forge.make_public();
+
+    let pull = repository.open(MockPullRequest::new("fix"), &[]);
+    repository.wait_status(pull, "failure", "failed");
+    let comment = repository.wait_comment(pull, "logs and examples are only on");
+    assert!(!comment.contains("patient-42"), "{comment}");
+}
+
 fn check_rate_limit(kind: MockKind, name: &str) {
     if skip_without(&["git"]) {
         return;

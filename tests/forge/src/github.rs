@@ -39,7 +39,11 @@ pub(crate) fn route(
         _ => return None,
     };
     Some(match (request.method.as_str(), path) {
-        ("GET", []) => Reply::json(200, &repository(None)),
+        ("GET", []) => {
+            let mut details = repository(None);
+            details["private"] = (!state.faults.is_public).into();
+            Reply::json(200, &details)
+        }
         ("GET", ["pulls"]) => list_pull_requests(state, request),
         ("GET", ["collaborators", name, "permission"]) => {
             let permission = if *state.write_access.get(*name)? { "write" } else { "read" };

@@ -22,7 +22,10 @@ pub(crate) fn route(
         _ => return None,
     };
     Some(match (request.method.as_str(), path) {
-        ("GET", []) => Reply::json(200, &json!({ "id": 1 })),
+        ("GET", []) => {
+            let visibility = if state.faults.is_public { "public" } else { "private" };
+            Reply::json(200, &json!({ "id": 1, "visibility": visibility }))
+        }
         ("GET", ["merge_requests"]) => {
             state.follow_branches();
             let wanted = request.parameter("state").unwrap_or_else(|| "all".to_owned());

@@ -168,6 +168,11 @@ impl MockForge {
         self.lock().faults.is_down = is_down;
     }
 
+    /// Makes the API report the repository as public.
+    pub fn make_public(&self) {
+        self.lock().faults.is_public = true;
+    }
+
     /// Replaces the accepted token, so that the previous one has expired.
     pub fn set_token(&self, token: &str) {
         token.clone_into(&mut self.lock().token);

@@ -114,6 +114,7 @@ pub(crate) struct StoredPipeline {
 pub(crate) struct Faults {
     pub(crate) is_down: bool,
     pub(crate) is_app_token: bool,
+    pub(crate) is_public: bool,
     pub(crate) can_write_to_forks: bool,
     pub(crate) rate_limited_requests: usize,
     pub(crate) rate_limit_s: u64,

@@ -165,6 +165,12 @@ fn run_paragraphs(run: &RunSummary, commit: &str, detail: Detail) -> Vec<String>
     }
 
     // These precede the first table, so that they are not folded.
+    paragraphs.extend(run.has_withheld_details.then(|| {
+        format!(
+            "This repository is public, so logs and examples are only on [the run's page]({}).",
+            run.link
+        )
+    }));
     if detail > Detail::Verdict {
         paragraphs.extend(summary_links(run));
     }

@@ -5,8 +5,11 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use runyard_evaluation::gate::{ChampionCheck, Remark};
+use runyard_evaluation::results::without_cell_values;
 use runyard_leader::release::merge_forecast;
+use runyard_pipeline::OverlapCheck;
 use runyard_proto::v1::{LogRecord, LogsRequest};
+use runyard_state::entity::ObjectionKind;
 use runyard_text::{Sanitiser, TailScreen};
 use runyard_transport::task::blocking;
 use tokio::sync::mpsc;
@@ -22,13 +25,49 @@ const LOG_BYTES_MAX: usize = 3_000;
 const LOG_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Fills in the reports, the logs and the forecast. The state that `ctx` reads must contain its run.
-pub(super) async fn add(ctx: CiContext, mut report: CheckReport) -> CheckReport {
+pub(super) async fn add(ctx: CiContext, mut report: CheckReport, is_public: bool) -> CheckReport {
     if let Some(run) = &mut report.run {
-        join_all(run.gates.iter_mut().map(|gate| add_gate_report(&ctx, gate))).await;
-        join_all(run.failures.iter_mut().map(|task| add_log(&ctx, task))).await;
+        if is_public {
+            make_public(&ctx, run).await;
+        } else {
+            join_all(run.gates.iter_mut().map(|gate| add_gate_report(&ctx, gate, is_public))).await;
+            join_all(run.failures.iter_mut().map(|task| add_log(&ctx, task))).await;
+        }
         add_forecast(ctx, run).await;
     }
     report
+}
+
+/// Fills in the gates' figures, and removes every text that may quote a log or name an example.
+pub(super) async fn make_public(ctx: &CiContext, run: &mut RunSummary) {
+    let is_public = true;
+    join_all(run.gates.iter_mut().map(|gate| add_gate_report(ctx, gate, is_public))).await;
+    run.has_withheld_details = run.may_quote();
+
+    for task in &mut run.failures {
+        task.log.clear();
+        // An overlap's reason is a count, by which the headline recognizes it.
+        if !(task.is_overlap_check && OverlapCheck::is_limit_exceeded(&task.reason)) {
+            task.reason.clear();
+        }
+    }
+
+    for gate in &mut run.gates {
+        gate.remarks.retain(|remark| remark.is_warning() && !remark.title.is_empty());
+        for remark in &mut gate.remarks {
+            remark.text = format!("The gate's report warns: {}.", remark.title);
+        }
+
+        let cause = gate.waiting_cause().to_owned();
+        let outcome = &mut gate.outcome;
+        let doubts = outcome.objections.iter_mut();
+        for doubt in doubts.filter(|it| it.kind == ObjectionKind::ChampionScoresWorse) {
+            doubt.message.clone_from(&cause);
+        }
+        if !outcome.objections.is_empty() {
+            outcome.summary = format!("{cause}\n{}", outcome.summary);
+        }
+    }
 }
 
 async fn add_forecast(ctx: CiContext, run: &mut RunSummary) {
@@ -40,7 +79,11 @@ async fn add_forecast(ctx: CiContext, run: &mut RunSummary) {
     run.forecast = forecast.await.ok().flatten().unwrap_or_default();
 }
 
-async fn add_gate_report(ctx: &CiContext, gate: &mut GateSummary) {
+async fn add_gate_report(ctx: &CiContext, gate: &mut GateSummary, is_public: bool) {
+    if is_public {
+        "see the gate's report".clone_into(&mut gate.outcome.summary);
+    }
+
     let (ctx, key) = (ctx.clone(), gate.task.clone());
     let Ok(Some(record)) = blocking(move || ctx.host.decision_record(&key)).await else {
         // The record may hold a warning, so the headline must not advise a merge without it.
@@ -49,7 +92,12 @@ async fn add_gate_report(ctx: &CiContext, gate: &mut GateSummary) {
         return;
     };
 
-    gate.markdown = record.render_markdown();
+    if is_public {
+        gate.markdown = record.render_public_markdown();
+        gate.outcome.summary = record.public_summary();
+    } else {
+        gate.markdown = record.render_markdown();
+    }
     gate.standing = record.standing();
     gate.baseline_role = record.spec.champion_role();
     gate.champion_scores = record.champion_check.as_ref().and_then(ChampionCheck::scores_line);
@@ -58,6 +106,9 @@ async fn add_gate_report(ctx: &CiContext, gate: &mut GateSummary) {
     gate.remarks = record.unopened_model.iter().map(|it| it.warning.clone()).collect();
     gate.remarks.extend(record.statistical_remarks());
     gate.remarks.extend(record.remarks);
+    for remark in &mut gate.remarks {
+        remark.text = without_cell_values(&remark.text);
+    }
 }
 
 async fn add_log(ctx: &CiContext, task: &mut FailedTask) {

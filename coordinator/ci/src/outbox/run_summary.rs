@@ -64,6 +64,8 @@ pub(super) struct RunSummary {
     pub(super) gates: Vec<GateSummary>,
     /// Failed tasks, other than gates that have a verdict.
     pub(super) failures: Vec<FailedTask>,
+    /// Whether logs and reports were left out because the repository is public.
+    pub(super) has_withheld_details: bool,
     /// The run's GPU time.
     pub(super) device_ms: u64,
 }
@@ -173,6 +175,7 @@ impl RunSummary {
             stages: Vec::new(),
             gates: Vec::new(),
             failures: Vec::new(),
+            has_withheld_details: false,
             device_ms: run.stages.values().map(|progress| progress.spent.device_ms).sum(),
         };
 
@@ -185,6 +188,11 @@ impl RunSummary {
     /// Returns whether the run has finished, but the log of a failed task is still being uploaded.
     pub(super) fn awaits_logs(&self) -> bool {
         self.state.is_final() && self.failures.iter().any(|task| !task.is_log_complete)
+    }
+
+    /// Returns whether the run has a verdict or a failure, whose text may quote examples or a log.
+    pub(super) fn may_quote(&self) -> bool {
+        !self.gates.is_empty() || !self.failures.is_empty()
     }
 
     /// Returns whether a new champion leaves the pull request without a result. The failure of any

@@ -65,7 +65,12 @@ async fn send(ctx: &CiContext, delivery: &Delivery) -> Result<DeliveryOutcome, D
             }
 
             let status = {
-                let (_, report) = load_report(ctx, &repository, check).await?;
+                let (ctx, mut report) = load_report(ctx, &repository, check).await?;
+                if let Some(run) = report.run.as_mut().filter(|run| run.may_quote())
+                    && forge.is_public().await?
+                {
+                    run_details::make_public(&ctx, run).await;
+                }
                 status::render(&report)
             };
             let digest = Digest::of(format!("{status:?}").as_bytes());
@@ -88,7 +93,11 @@ async fn send(ctx: &CiContext, delivery: &Delivery) -> Result<DeliveryOutcome, D
                 return Ok(DeliveryOutcome::NotReady);
             }
 
-            let reports = loaded.into_iter().map(|(ctx, report)| run_details::add(ctx, report));
+            let may_quote =
+                loaded.iter().any(|(_, it)| it.run.as_ref().is_some_and(RunSummary::may_quote));
+            let is_public = may_quote && forge.is_public().await?;
+            let reports =
+                loaded.into_iter().map(|(ctx, report)| run_details::add(ctx, report, is_public));
             let reports = join_all(reports).await;
             let marker = comment::marker(name);
             let chars_max = forge.comment_chars_max().saturating_sub(marker.len() + 1);

@@ -41,6 +41,7 @@ pub(super) fn with_run(state: RunState, change: impl FnOnce(&mut RunSummary)) ->
         stages: Vec::new(),
         gates: Vec::new(),
         failures: Vec::new(),
+        has_withheld_details: false,
         device_ms: 0,
     };
     change(&mut run);

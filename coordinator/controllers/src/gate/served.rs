@@ -6,7 +6,6 @@
 use runyard_evaluation::gate::{
     BaselineEvaluation, CheckSpec, DecisionRecord, GateSpec, Inconclusive, OnFail, Remark, Verdict,
 };
-use runyard_evaluation::results::without_cell_values;
 use runyard_leader::resolve::model_version;
 use runyard_pipeline::Gate;
 use runyard_state::entity::{ReleaseIdentity, Run, ServedResult, ServedVerdict, Task};
@@ -192,8 +191,6 @@ impl ServedComparisons {
             .or_else(|| record.champion_broken.clone())
             .or_else(|| record.deciding_scores())
             .or_else(|| record.reasons.first().cloned())
-            // Remarks and questions are posted to the forge, so they must not quote the data.
-            .map(|detail| without_cell_values(&detail))
             .map_or_else(String::new, |detail| format!(": {}", detail.trim_end_matches('.')));
         let text = format!(
             "{}, which is not the champion, and this model {}{detail}.",

@@ -84,3 +84,12 @@ async fn mock_serves_git_with_the_token_and_moves_the_head_ref() {
         assert_eq!(git(&["ls-remote", &url, "refs/*/1/head"]).unwrap()[..40], fork_head);
     }
 }
+
+#[tokio::test]
+async fn visibility_follows_the_forge() {
+    for Fixture { mock, forge, .. } in Fixture::both() {
+        assert!(!forge.is_public().await.unwrap());
+        mock.make_public();
+        assert!(forge.is_public().await.unwrap());
+    }
+}

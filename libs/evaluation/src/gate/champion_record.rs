@@ -109,7 +109,10 @@ impl DecisionRecord {
         }
 
         let check = self.champion_check.as_ref().filter(|check| check.unmet_metric().is_some());
-        let clause = |remark: &Remark| escape_controls(remark.text.trim_end_matches('.'));
+        // The reason is sent in statuses and notifications.
+        let clause = |remark: &Remark| {
+            escape_controls(without_cell_values(&remark.text).trim_end_matches('.'))
+        };
         let unopened = self.unopened_model.iter().filter(|it| it.needs_approval);
         unopened
             .map(|it| clause(&it.warning))
@@ -178,8 +181,6 @@ impl DecisionRecord {
         });
 
         let unchecked = check.unchecked.as_ref().map(|reason| {
-            // Reports are posted to the forge, so they must not quote the data.
-            let reason = without_cell_values(reason);
             let text = format!(
                 "The gate could not check whether the champion scores worse than at its release: \
                  {reason}."

@@ -40,23 +40,28 @@ impl DecisionRecord {
         self.without_repeated_conditions().markdown_report()
     }
 
-    fn markdown_report(&self) -> String {
+    /// Renders only the verdict and its table, which name no example.
+    pub fn render_public_markdown(&self) -> String {
+        let mut out = self.markdown_heading();
+        self.without_repeated_conditions().write_verdict_tables(&mut out);
+        out
+    }
+
+    fn markdown_heading(&self) -> String {
         let (icon, caveat) = match self.approval_reason() {
             Some(_) => ("⚠️", ", subject to approval"),
             None => (verdict_icon(self.verdict), ""),
         };
-        let models = escaped_sentence(&self.models_headline());
-        let mut out = format!("### Gate: {icon} {}{caveat}\n", self.verdict);
-        write_remarks(&mut out, &self.leading_remarks());
-        let _ = writeln!(out, "\n{models}");
-        self.write_differences_list(&mut out);
+        format!("### Gate: {icon} {}{caveat}\n", self.verdict)
+    }
 
+    fn write_verdict_tables(&self, out: &mut String) {
         let conditions = self.checks.iter().flat_map(|check| &check.conditions);
         let with_interval = conditions.filter(|condition| format::interval(condition).is_some());
         let levels: BTreeSet<String> =
             with_interval.map(|condition| format::level(condition.level)).collect();
         for is_anchor in [false, true] {
-            write_verdict_table(&mut out, &rows(&self.checks, is_anchor), levels.len() > 1);
+            write_verdict_table(out, &rows(&self.checks, is_anchor), levels.len() > 1);
         }
 
         // Writing to a string cannot fail.
@@ -64,6 +69,14 @@ impl DecisionRecord {
             let level = if levels.len() == 1 { format!("{level} ") } else { String::new() };
             let _ = writeln!(out, "\nThe ranges are {level}confidence intervals.");
         }
+    }
+
+    fn markdown_report(&self) -> String {
+        let mut out = self.markdown_heading();
+        write_remarks(&mut out, &self.leading_remarks());
+        let _ = writeln!(out, "\n{}", escaped_sentence(&self.models_headline()));
+        self.write_differences_list(&mut out);
+        self.write_verdict_tables(&mut out);
 
         for remark in self.statistical_remarks() {
             let _ = writeln!(out, "\n{}", escaped_remark(&remark.text));
@@ -317,7 +330,7 @@ fn escaped_sentence(text: &str) -> String {
 }
 
 fn escaped_remark(text: &str) -> String {
-    escape_markdown_keeping_code(&shorten(text, SENTENCE_CHARS_MAX))
+    escape_markdown_keeping_code(&shorten(&without_cell_values(text), SENTENCE_CHARS_MAX))
 }
 
 fn verdict_icon(verdict: Verdict) -> &'static str {

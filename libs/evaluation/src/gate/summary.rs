@@ -22,10 +22,28 @@ const NOTE_CHARS_MAX: usize = 90;
 /// Maximum length of a slice's value.
 const SLICE_CHARS_MAX: usize = 24;
 
+/// Returns what a summary shows of a reason or a note, given a maximum length.
+type ShowText = fn(&str, usize) -> String;
+
 impl DecisionRecord {
     /// Returns one short line per check, and a last line for any notes, joined by newlines. The
-    /// most severe check comes first, so the first line explains the gate's verdict.
+    /// most severe check comes first, so the first line explains the gate's verdict. It is stored and
+    /// sent in notifications, so it hides the values of cells.
     pub fn summary(&self) -> String {
+        self.summary_with(|text, chars_max| first_line(&without_cell_values(text), chars_max))
+    }
+
+    /// Like [`Self::summary`], with the values of cells.
+    pub fn summary_with_cells(&self) -> String {
+        self.summary_with(first_line)
+    }
+
+    /// Like [`Self::summary`], without the reasons and notes, which may name examples.
+    pub fn public_summary(&self) -> String {
+        self.summary_with(|_, _| "see the gate's report".to_owned())
+    }
+
+    fn summary_with(&self, show: ShowText) -> String {
         let mut checks: Vec<&CheckRecord> = self.checks.iter().collect();
         checks.sort_by_key(|check| (check.on_fail == OnFail::Warn, severity_rank(check.verdict)));
 
@@ -33,9 +51,9 @@ impl DecisionRecord {
             check.on_fail == OnFail::Reject && check.verdict == Some(self.verdict)
         });
         let cause = if is_explained { None } else { self.reasons.first() };
-        let cause = cause.map(|reason| first_line(reason, CAUSE_CHARS_MAX));
+        let cause = cause.map(|reason| show(reason, CAUSE_CHARS_MAX));
         let notes = self.notes.first().map(|note| {
-            let note = first_line(note, NOTE_CHARS_MAX);
+            let note = show(note, NOTE_CHARS_MAX);
             match self.notes.len() {
                 1 => format!("note: {note}"),
                 count => format!("note 1 of {count}: {note}"),
@@ -51,7 +69,7 @@ impl DecisionRecord {
                 }
                 format!(
                     "note: could not check the champion against its release: {}",
-                    first_line(reason, NOTE_CHARS_MAX)
+                    show(reason, NOTE_CHARS_MAX)
                 )
             });
         let notes = self
@@ -61,7 +79,8 @@ impl DecisionRecord {
             .chain(unchecked)
             .chain(notes);
 
-        let checks = checks.into_iter().map(|it| check_line(it, &self.anchor_suffix(&it.name)));
+        let checks =
+            checks.into_iter().map(|it| check_line(it, &self.anchor_suffix(&it.name), show));
         let lines = cause.into_iter().chain(checks).chain(notes);
         let mut lines = Vec::from_iter(lines.map(|line| escape_controls(&line)));
         // Some views show only the first line, and a long cause must not displace the remedy.
@@ -92,7 +111,7 @@ pub(super) fn slack_to_bound(condition: &ConditionRecord, goal: Goal) -> f64 {
     })
 }
 
-fn check_line(check: &CheckRecord, anchor_suffix: &str) -> String {
+fn check_line(check: &CheckRecord, anchor_suffix: &str, show: ShowText) -> String {
     let Some(condition) = deciding_condition(check) else {
         return format!("{} is skipped: there is no champion yet", check.name);
     };
@@ -118,7 +137,7 @@ fn check_line(check: &CheckRecord, anchor_suffix: &str) -> String {
         "{warning}{} {verb}{}: {}{}{standing}",
         check.name,
         describe_slices(check, condition),
-        format_figures(check, condition, anchor_suffix),
+        format_figures(check, condition, anchor_suffix, show),
         direction(check, condition)
     )
 }
@@ -171,14 +190,19 @@ fn describe_slices(check: &CheckRecord, shown: &ConditionRecord) -> String {
     }
 }
 
-fn format_figures(check: &CheckRecord, condition: &ConditionRecord, anchor_suffix: &str) -> String {
+fn format_figures(
+    check: &CheckRecord,
+    condition: &ConditionRecord,
+    anchor_suffix: &str,
+    show_text: ShowText,
+) -> String {
     if let Some(counts) = condition.checklist {
         return format::checklist(counts);
     }
 
     let estimate = match condition.estimate {
         Some(estimate) if condition.verdict != Verdict::CannotTest => estimate,
-        _ => return first_line(&condition.reason, CAUSE_CHARS_MAX),
+        _ => return show_text(&condition.reason, CAUSE_CHARS_MAX),
     };
 
     let interval = format::interval(condition).unwrap_or_else(|| "no interval".to_owned());
@@ -215,8 +239,6 @@ fn format_figures(check: &CheckRecord, condition: &ConditionRecord, anchor_suffi
 }
 
 pub(super) fn first_line(text: &str, chars_max: usize) -> String {
-    // A summary is also posted to the forge as a commit status, so it must not quote the data.
-    let text = without_cell_values(text);
     match text.trim().split_once('\n') {
         Some((first, _)) => shorten(&format!("{} …", first.trim_end()), chars_max),
         None => shorten(text.trim(), chars_max),

@@ -300,6 +300,10 @@ fn messages_for_the_forge_quote_no_cells() {
         assert!(record.render_text().contains("secret"), "{}", record.render_text());
         let posted = record.render_markdown() + &record.summary();
         assert!(!posted.contains("secret"), "{posted}");
+        let shown = record.summary_with_cells();
+        assert!(!shown.contains("“…”") && !shown.contains("gate show"), "{shown}");
+        let public = record.render_public_markdown() + &record.public_summary();
+        assert!(public.contains("| check |") && !public.contains(['“', '*']), "{public}");
     }
 }
 

@@ -175,6 +175,7 @@ pub(crate) fn gate(ctx: &ServerContext, state: &State, task: &Task) -> v1::GateV
 
 /// Adds the decision's report: as a whole, and in the parts that the web UI lays out.
 fn add_report(view: &mut v1::GateView, record: &DecisionRecord) {
+    view.reason = view.reason.replace(&record.summary(), &record.summary_with_cells());
     view.text = record.render_text();
     view.markdown = record.render_markdown();
 
