@@ -2,6 +2,7 @@
 //!
 //! Invariant: a backup holds the CA's private key only in encrypted form, and never holds the key that decrypts it.
 
+mod credentials;
 mod directory;
 mod error;
 mod format;
@@ -14,6 +15,7 @@ mod shared_store;
 mod verify;
 mod write;
 
+pub use credentials::{CredentialRecord, credentials_recorded_ms, lost_revocations};
 pub use directory::{
     ListedBackup, create_scheduled, list, list_in_store, prune, resolve_backup_dir,
 };

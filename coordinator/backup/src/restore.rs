@@ -173,7 +173,8 @@ pub fn restore_as(
         record_location(dir, blobs)?;
     }
 
-    RestoreRecord { mode, generation, refused_store: None }.save(dir)?;
+    let revocations_pending_after = Some(summary.log_index);
+    RestoreRecord { mode, generation, refused_store: None, revocations_pending_after }.save(dir)?;
 
     let state = encode_state(state);
     let init_report = init::bootstrap_first_coordinator(

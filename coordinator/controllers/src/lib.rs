@@ -11,6 +11,7 @@ pub mod capture_writer;
 mod captured_files;
 pub mod collect;
 pub mod context;
+mod credentials;
 mod deploy;
 mod expire_rows;
 pub mod gate;
@@ -92,6 +93,8 @@ pub fn start(ctx: &ControllerContext, tracker: &TaskTracker, stop: &Cancellation
     drop(task::spawn("collection", tracker.track_future(collection)));
     let backups = backup::run(ctx.clone(), stop.clone());
     drop(task::spawn("backups", tracker.track_future(backups)));
+    let credentials = credentials::run(ctx.clone(), stop.clone());
+    drop(task::spawn("credentials", tracker.track_future(credentials)));
 }
 
 /// Wakes the controllers when the blob store has fetched data in the background that a pass needed.

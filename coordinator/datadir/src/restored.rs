@@ -41,6 +41,9 @@ pub struct RestoreRecord {
     /// would repeat them until one falls into a restart of the other cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refused_store: Option<String>,
+    /// The backup's log index, until a start has repeated the revocations that came after it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub revocations_pending_after: Option<u64>,
 }
 
 fn path(data_dir: &Path) -> PathBuf {

@@ -17,7 +17,7 @@ pub(crate) const INCOMING_DIR: &str = "coming";
 const INCOMING_OWNER: &str = "coming/group";
 const MIGRATION_NUMBER: &str = "move";
 /// The names in the top directory of a store.
-const STORE_ENTRIES: [&str; 12] = [
+const STORE_ENTRIES: [&str; 13] = [
     OWNER,
     INCOMING_DIR,
     MIGRATION_NUMBER,
@@ -30,6 +30,7 @@ const STORE_ENTRIES: [&str; 12] = [
     "saved-backups",
     "audit",
     "traffic",
+    "credentials",
 ];
 
 /// What a store's markers say about its owner.

@@ -29,9 +29,9 @@ mod web;
 pub use config::ServerConfig;
 pub use runyard_backup::{
     BackupDir, BackupError, BackupSummary, BlobCheckReport, ClusterRecovery, ListedBackup,
-    RecoveryReport, RestoreCa, RestoreReport, StoreSummary, VerifiedBackup, backup_size, inspect,
-    list, prepare_recovery, reclaim_store, resolve_backup_dir, restore, restore_as,
-    restored_store_use, verify, verify_backup_file,
+    RecoveryReport, RestoreCa, RestoreReport, StoreSummary, VerifiedBackup, backup_size,
+    credentials_recorded_ms, inspect, list, prepare_recovery, reclaim_store, resolve_backup_dir,
+    restore, restore_as, restored_store_use, verify, verify_backup_file,
 };
 pub use runyard_cluster::certificate_renewal::CertRenewalError;
 pub use runyard_cluster::join::{JoinClusterError, JoinedCluster, join as enter};

@@ -6,6 +6,7 @@ mod consensus;
 mod error;
 mod leader_tasks;
 mod leadership;
+mod lost_revocations;
 mod peer_listener;
 mod recovery;
 mod rehearsal;
@@ -151,6 +152,7 @@ async fn try_start(
     })
     .await
     .map_err(ServerError::task_failed("creating the pre-upgrade backup"))??;
+    lost_revocations::repeat(&base).await?;
 
     let state_version = base.replicated.local_view().state.version;
     let tracker = TaskTracker::new();

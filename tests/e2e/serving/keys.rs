@@ -67,6 +67,39 @@ fn gateway_on_all_addresses_admits_only_the_runs_stages_until_the_deployment_is_
 }
 
 #[test]
+fn restore_revives_no_key_or_user_that_was_revoked_after_the_backup() {
+    let mut shop = Shop::start(&[]);
+    for key in ["kept-key", "leaked-key"] {
+        shop.cli(&["deploy", "keys", "add", "shop", key, "--before-deploy"]).exits(0);
+    }
+    shop.cli(&["user", "set", "leaver", "--role", "viewer", "--all-projects"]).exits(0);
+    let token = shop.cli(&["token", "create", "user", "leaver", "-q"]).exits(0).stdout;
+    let file = shop.folder.join("leaver.token");
+    fs_err::write(&file, token.trim()).expect("written");
+    fs_err::set_permissions(&file, std::os::unix::fs::PermissionsExt::from_mode(0o600))
+        .expect("set");
+    let as_leaver = ["whoami", "--token-file", "leaver.token"];
+    shop.cli(&as_leaver).exits(0);
+    shop.cli(&["backup", "save", "copy"]).exits(0);
+    shop.cli(&["deploy", "keys", "rm", "shop", "leaked-key"]).exits(0);
+    shop.cli(&["user", "set", "leaver", "--disable"]).exits(0);
+
+    shop.cluster.terminate("coordinator");
+    let (dir, lost) = (shop.cluster.coordinator_dir(), shop.folder.join("lost"));
+    fs_err::rename(&dir, &lost).expect("moved");
+    let target = dir.to_str().expect("UTF-8");
+    let restore = ["backup", "restore", "copy", "--dir", target, "--key", "lost/sealing.key"];
+    shop.assert_prints(&restore, "revoked after the backup may be");
+    fs_err::rename(lost.join("blobs"), dir.join("blobs")).expect("moved");
+    shop.cluster.start("coordinator");
+
+    let listed = shop.cli(&["deploy", "keys", "ls", "shop"]).exits(0).stdout;
+    assert!(listed.contains("kept-key") && !listed.contains("leaked-key"), "{listed}");
+    shop.cli(&as_leaver).exits(4);
+    shop.stop();
+}
+
+#[test]
 fn restore_lists_a_lost_key_and_the_gateway_asks_for_it_until_keys_are_disabled() {
     let mut shop = Shop::start(&[]);
     let gateway = shop.gateway();

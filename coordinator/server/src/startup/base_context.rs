@@ -143,7 +143,7 @@ impl BaseContext {
     }
 
     /// Runs a slow operation on the blob store on a blocking thread.
-    async fn run_on_store<T: Send + 'static>(
+    pub(super) async fn run_on_store<T: Send + 'static>(
         &self,
         work: impl FnOnce(&BlobStore) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, ServerError> {

@@ -11,6 +11,7 @@ use runyard_consensus::StartError;
 use runyard_datadir::error::InitError;
 use runyard_datadir::shared_blob_dir::SharedBlobDirError;
 use runyard_pki::error::CaSetError;
+use runyard_replication::ProposalError;
 use runyard_transport::server_tls::ListenError;
 use runyard_transport::task::BlockingError;
 use tokio::task::JoinError;
@@ -71,6 +72,8 @@ pub enum ServerError {
     PreUpgradeBackup(#[from] PreUpgradeBackupError),
     #[error(transparent)]
     Raise(#[from] RaiseError),
+    #[error("failed to revoke the credentials that were revoked after the backup; start again")]
+    Revocations(#[source] ProposalError),
     #[error("a background thread failed while {0}")]
     TaskFailed(&'static str, #[source] JoinError),
 }

@@ -77,7 +77,7 @@ async fn hold_tracking_for_term(
 }
 
 /// Stores the admin token that `server init` generated, if it is not in the state yet.
-async fn store_initial_admin_token(ctx: &ServerContext, (id, hash): &(String, Digest)) {
+pub(super) async fn store_initial_admin_token(ctx: &ServerContext, (id, hash): &(String, Digest)) {
     if ctx.replicated.local_view().state.tokens.contains_key(id) {
         return;
     }

@@ -69,6 +69,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let as_of_ms = summary.saved_ms.saturating_sub(summary.staleness_ms);
     let since_ms = as_of_ms.saturating_sub(lost_changes::MARGIN_MS);
     let audit = SurvivingAudit::read(restored.shared_blob_store.as_deref(), &audit, since_ms);
+    let recorded_ms = runyard_server::credentials_recorded_ms(&dir);
 
     let value = json!({
         "group": cluster.cluster_id,
@@ -81,6 +82,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         "rehearsal": rehearse,
         "store_in_use": store_use.is_some(),
         "audit": audit,
+        "credentials_recorded_ms": recorded_ms,
     });
     env.printer.show_if_structured(&value)?;
     let as_of = time(as_of_ms);
@@ -103,6 +105,14 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     } else {
         env.printer.warn(&lost_changes::describe(&audit, as_of_ms));
         env.printer.warn(&triggers_warning(&restored));
+    }
+    match recorded_ms {
+        Some(at_ms) => env.printer.note(&format!(
+            "revoked tokens and API keys, and disabled or removed users, stay locked out: the blob store \
+             has recorded them up to {}",
+            time(at_ms)
+        )),
+        None => env.printer.warn(NO_RECORD_WARNING),
     }
     if !keeps_ca {
         env.printer.warn(&new_ca_warning(&cluster.ca_pin, has_key));
@@ -133,6 +143,9 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     Ok(ExitOutcome::OK)
 }
 
+const NO_RECORD_WARNING: &str = "Tokens, API keys and users that were revoked after the backup may be \
+     valid again. They stay revoked only if the coordinator first starts with the cluster's latest blobs, \
+     including their `credentials` directory. Otherwise its log says so, and you must revoke them again.";
 const REHEARSAL_NOTE: &str = "this is a rehearsal, and stays one: it only reads the blob store, and \
      accepts no agents; start it at an address that the live cluster does not use";
 

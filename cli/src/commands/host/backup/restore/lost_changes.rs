@@ -22,18 +22,18 @@ const KINDS: &[ChangeKind] = &[
         calls: &["Models/Rollback", "/RollbackModel", "/Pin", "/Unpin"],
     },
     ChangeKind {
-        effect: "revoked API keys are valid again, and new ones are unknown",
+        effect: "new API keys are unknown, and revoked ones may be valid again",
         remedy: "runyard deploy keys ls NAME; add lost keys before a gateway joins, or it is open",
         calls: &["/AddApiKey", "/RemoveApiKey", "/RequireApiKeys", "/DisableApiKeys"],
     },
     ChangeKind {
-        effect: "revoked tokens are valid again",
-        remedy: "runyard token revoke ID",
+        effect: "revoked tokens may be valid again",
+        remedy: "runyard token ls, runyard token revoke ID",
         calls: &["/RevokeToken"],
     },
     ChangeKind {
-        effect: "removed or disabled users are back, with their old roles",
-        remedy: "runyard user rm NAME, runyard user set NAME --disable",
+        effect: "users have their old roles, and removed or disabled ones may be active again",
+        remedy: "runyard user ls, runyard user set NAME, runyard user rm NAME",
         calls: &["/SetUser", "/RemoveUser"],
     },
     ChangeKind {
