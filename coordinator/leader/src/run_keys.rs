@@ -74,10 +74,8 @@ pub(crate) fn add_to_set(
 /// Returns the run's key for each of its deployments that needs one. A gRPC client takes no path.
 fn keys_of<'a>(state: &State, run: &'a Run, secret: &EncryptionKey) -> Vec<(&'a Deploy, String)> {
     let project = &run.project;
-    let keys = run.deploy_stages().filter_map(|(stage, deploy)| {
-        let is_called = deploy.protocol == Protocol::Http
-            && run.policy.no_promote.is_none()
-            && run.pipeline.stages.iter().any(|other| other.needs.contains(&stage.name));
+    let keys = run.deploy_stages().filter_map(|(_, deploy)| {
+        let is_called = deploy.protocol == Protocol::Http && run.policy.no_promote.is_none();
         let gateway = is_called.then(|| stage_gateway(state, project))??;
         let needs_key = is_exposed(gateway)
             && !has_old_gateway(gateway)

@@ -39,16 +39,17 @@ fn keys_close_a_deployment_until_they_are_disabled() {
 }
 
 #[test]
-fn gateway_on_all_addresses_admits_only_the_runs_stages_until_the_deployment_is_public() {
+fn exposed_gateway_admits_only_the_runs_stages_until_the_deployment_is_public() {
     const STAGES: &str = r#"  serve:
     deploy: { name: shop, model: shop@1, run: exec python3 -S server.py }
   smoke:
     needs: serve
-    run: python3 -S -c 'import sys, urllib.request as r; r.urlopen(sys.argv[1])' "$RUNYARD_DEPLOYMENT_SHOP/predict"
+    run: python3 -S -c 'import sys, urllib.request as r; r.build_opener(r.ProxyHandler({})).open(sys.argv[1])' "$RUNYARD_DEPLOYMENT_SHOP/predict"
 "#;
     let gateway = reserve_address([127, 0, 0, 1].into()).expect("a free port");
-    let listen = format!("0.0.0.0:{}", gateway.port());
-    let flags = ["--gateway", listen.as_str()];
+    // This URL does not name loopback, but Linux connects it there.
+    let (listen, url) = (gateway.to_string(), format!("http://0.0.0.0:{}", gateway.port()));
+    let flags = ["--gateway", listen.as_str(), "--gateway-url", url.as_str()];
     let shop = Shop::on(Cluster::builder(BINARY).agents(1).agent_flags(&flags).start());
     shop.write(&[("runyard.yaml", &format!("{HEADER}{STAGES}"))]);
 

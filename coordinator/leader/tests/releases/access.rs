@@ -25,7 +25,8 @@ fn release_to_an_open_deployment_is_refused_only_if_other_hosts_reach_it() {
     let pipeline = runyard_pipeline::parse("runyard.yaml", text).expect("valid").pipeline;
     let private = pipeline.stages[0].deploy().expect("a deploy stage");
     let public = runyard_pipeline::Deploy { is_public: true, ..private.clone() };
-    let cluster = Cluster::live();
+    let mut cluster = Cluster::live();
+    cluster.env.node("gateway", &[]);
     let open = Deployment { access: DeploymentAccess::Undeclared, ..cluster.deployment().clone() };
 
     for (listen, url, version, is_exposed) in [

@@ -61,7 +61,7 @@ impl ClientStats {
 /// Deploys a model for serving.
 pub(super) fn serve(group: &HaCluster) {
     let folder = group.folder("served");
-    let pipeline = scored_model_pipeline("served", SERVED);
+    let pipeline = scored_model_pipeline("served", &format!("{SERVED}      public: true\n"));
     write_files(&folder, &[("runyard.yaml", &pipeline), ("rows.csv", &scored_model_rows())]);
     group.cli(&folder, &["run", "--wait"]).exits(0);
 }
