@@ -21,6 +21,7 @@ mod presets;
 mod programs;
 mod real_servers;
 mod regions;
+mod relay;
 mod replay;
 mod retrain_example;
 mod retraining_year;

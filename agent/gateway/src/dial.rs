@@ -52,7 +52,8 @@ impl Dialer {
     pub(crate) async fn connect(&self) -> io::Result<ReplicaStream> {
         let mut stream = timeout(CONNECT_TIMEOUT, self.open(Target::Host)).await??;
         if let Some(keepalive) = &self.keepalive {
-            SockRef::from(&*stream.socket()).set_tcp_keepalive(keepalive)?;
+            // Some sandbox kernels lack the option.
+            let _ = SockRef::from(&*stream.socket()).set_tcp_keepalive(keepalive);
         }
         Ok(stream)
     }

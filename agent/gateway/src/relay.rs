@@ -91,7 +91,8 @@ async fn serve_connection(
     mut gateways: Gateways,
 ) -> io::Result<()> {
     stream.set_nodelay(true)?;
-    SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE_AFTER))?;
+    let keepalive = TcpKeepalive::new().with_time(KEEPALIVE_AFTER);
+    let _ = SockRef::from(&stream).set_tcp_keepalive(&keepalive);
     let (mut gateway, key) = timeout(SETUP_TIMEOUT, tls.accept(stream)).await??;
 
     // Cancel-safe: the connection ends. Biased, so that nothing is read from an unknown node.

@@ -211,6 +211,8 @@ pub(crate) enum Benchmark {
     Gateway,
     /// Routing by `model`, compared with the path route, also of --earlier; needs the same tools
     OpenaiAddress,
+    /// Time that a replica's relay adds to the median request; needs nginx
+    Relay,
     /// Time added to the first request of a model that is scaled to zero, compared with --earlier
     Wake,
     /// Failed requests during cycles of deploy and rollback

@@ -75,8 +75,17 @@ impl BenchCluster {
         address: SocketAddr,
         gpus: usize,
     ) -> Result<(), BenchError> {
-        let flags = ["--gateway", &address.to_string()];
-        let child = self.agent("gateway", (32, gpus), None, &flags, "warn")?;
+        self.add_node("gateway", gpus, &["--gateway", &address.to_string()]).await
+    }
+
+    /// Adds a node with 32 CPUs and further flags of its agent.
+    pub(crate) async fn add_node(
+        &mut self,
+        name: &str,
+        gpus: usize,
+        flags: &[&str],
+    ) -> Result<(), BenchError> {
+        let child = self.agent(name, (32, gpus), None, flags, "warn")?;
         self.agents.push(child);
         self.wait_for_nodes(self.agents.len()).await
     }
@@ -177,10 +186,13 @@ impl BenchCluster {
             .arg("agent")
             .arg("--dir")
             .arg(self.root.join(name))
-            .args(["--node", name, "--advertise", "127.0.0.1", "--cpus", &cpus.to_string()])
+            .args(["--node", name, "--cpus", &cpus.to_string()])
             .args(["--simulate-gpus", &gpus.to_string()])
             .args(flags)
             .env("RUNYARD_JOIN", format!("{token}@{coordinator}"));
+        if !flags.contains(&"--advertise") {
+            command.args(["--advertise", "127.0.0.1"]);
+        }
         daemon(command, &self.root.join(format!("{name}.log")), log)
     }
 

@@ -29,6 +29,11 @@ impl ServingCluster {
         let mut cluster = BenchCluster::start(args, 0, 0, "warn").await?;
         let gateway = free_address()?;
         cluster.add_gateway(gateway, gpus).await?;
+        Self::on(cluster, gateway).await
+    }
+
+    /// Adds the model to a cluster that has a gateway.
+    pub(crate) async fn on(cluster: BenchCluster, gateway: SocketAddr) -> Result<Self, BenchError> {
         fs_err::write(cluster.marks()?.join("weights"), "0")?;
         let serving = Self { client: cluster.client().await?, cluster, gateway };
         serving.cli(&["models", "add", "bench", "weights", "--alias", "champion"])?;

@@ -1,6 +1,5 @@
 //! Tests of a real agent with real shims against a scripted coordinator.
 
-mod address;
 mod inputs;
 mod logs;
 mod survival;

@@ -12,6 +12,7 @@ mod openai_address;
 mod overload;
 mod python_servers;
 mod readiness;
+mod relay;
 mod replay;
 mod restart;
 mod rollback;

@@ -309,12 +309,6 @@ pub fn published_port(argv: &[OsString]) -> Option<PublishedPort> {
     Some(PublishedPort { container_port: port()?, host_port: port()? })
 }
 
-/// Extracts the host address of the [published port](published_port) from an engine command line.
-fn published_address(argv: &[OsString]) -> Option<SocketAddrV4> {
-    let (address, _container_port) = option_value(argv, PUBLISH_OPTION)?.rsplit_once(':')?;
-    address.parse().ok()
-}
-
 /// Returns the value of an engine option in a command built by [`ContainerEngine::command`],
 /// ignoring the stage's own arguments.
 fn option_value<'a>(argv: &'a [OsString], name: &str) -> Option<&'a str> {
@@ -513,10 +507,6 @@ mod tests {
                 found(private.clone(), "podman"),
                 Some(PublishedPort { container_port: 80, host_port: 40123 })
             );
-            let argv = ["/usr/bin/podman".into()]
-                .into_iter()
-                .chain(private[1..].iter().map(OsString::from));
-            assert_eq!(published_address(&argv.collect::<Vec<_>>()), Some(at));
             assert_eq!(found(private, "sh"), None, "no engine of ours");
             let shared = words(kind, |container| container.argv.push("--publish=1:2".into()));
             let shared = shared.expect("a command");

@@ -2,6 +2,7 @@
 
 mod capture;
 pub(crate) mod openai_address;
+pub(crate) mod relay;
 
 use std::process::Command;
 use std::time::{Duration, Instant};
