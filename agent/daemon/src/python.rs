@@ -61,9 +61,9 @@ pub(crate) fn apply_stage_settings(
 /// or a disk problem is a node error.
 pub(crate) fn build_failure(error: &EnvironmentError) -> WorkerFailure {
     match error {
-        EnvironmentError::Step { .. } | EnvironmentError::UvSourcesWithConda => {
-            WorkerFailure::user_failure(error_chain(error))
-        }
+        EnvironmentError::Step { .. }
+        | EnvironmentError::UvSourcesWithConda
+        | EnvironmentError::PrivateIndex(_) => WorkerFailure::user_failure(error_chain(error)),
         _ => WorkerFailure::system_error_from(error),
     }
 }

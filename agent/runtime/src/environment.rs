@@ -18,6 +18,7 @@ mod install;
 mod key;
 mod pip_config;
 mod plan;
+mod private_indexes;
 mod pyenv;
 mod scope;
 mod script;
@@ -27,10 +28,11 @@ mod variables;
 
 pub use activation::Activation;
 pub use cache::{BuiltEnvironment, EnvironmentCache, EnvironmentPin};
-pub use credentials::{BuildSecrets, is_installer_variable};
+pub use credentials::{BuildSecrets, is_credential_name, is_installer_variable};
 pub(crate) use credentials::{git_login_variables, login_ranges};
 pub use cuda::{CudaRequirement, required_cuda};
 pub use evict::{CachedEnvironment, EvictionSummary, bytes_on_disk};
+pub use private_indexes::without_index_credentials;
 pub use runyard_requirements::{
     CondaPackages, EnvironmentSpec, LockedPackage, PackageIndex, UvSources,
 };
@@ -87,6 +89,9 @@ pub enum EnvironmentError {
          its dependencies there instead, with `--extra-index-url`"
     )]
     UvSourcesWithConda,
+    /// A public package could take the place of a private one.
+    #[error("{0}")]
+    PrivateIndex(String),
     /// uv could not read the lock file.
     #[error("`uv export` cannot read uv.lock: {0}")]
     Lock(String),
@@ -121,9 +126,9 @@ pub enum EnvironmentError {
 }
 
 impl EnvironmentError {
-    /// Appends the advice that `hint` finds for the output of a failed step.
+    /// Appends the advice that `hint` finds for the output of a failed step, or for a refusal.
     fn with_hint(mut self, hint: impl FnOnce(&str) -> Option<String>) -> Self {
-        if let Self::Step { tail, .. } = &mut self
+        if let Self::Step { tail, .. } | Self::PrivateIndex(tail) = &mut self
             && let Some(hint) = hint(tail)
         {
             tail.extend(["\nhelp: ", &hint]);

@@ -15,15 +15,17 @@ pub(crate) fn secret_names(spec: &EnvironmentSpec, stage: &WorkerSpec) -> Vec<St
     stage.secrets.iter().filter(is_used).cloned().collect()
 }
 
-/// Returns the stage's `env:` entries that the requirements refer to, and the user names of indexes,
-/// which are often too short to be secrets.
+/// Returns the stage's `env:` entries that the requirements refer to, the index strategy, and the
+/// user names of indexes, which are often too short to be secrets.
 pub(super) fn plain_variables(
     spec: &EnvironmentSpec,
     stage: &WorkerSpec,
 ) -> BTreeMap<String, String> {
     let referenced = spec.referenced_variables();
     let is_used = |name: &String| {
-        referenced.contains(name) || (is_installer_variable(name) && name.ends_with("_USERNAME"))
+        referenced.contains(name)
+            || name == "UV_INDEX_STRATEGY"
+            || (is_installer_variable(name) && name.ends_with("_USERNAME"))
     };
     let used = stage.env.iter().filter(|(name, _)| is_used(name));
     used.map(|(name, value)| (name.clone(), value.clone())).collect()

@@ -3,6 +3,8 @@
 
 use std::sync::LazyLock;
 
+use runyard_runtime::environment::is_credential_name;
+
 /// NCCL's configuration file.
 const NCCL_CONF: &str = "/etc/nccl.conf";
 const NCCL_INTERFACE: &str = "NCCL_SOCKET_IFNAME";
@@ -55,12 +57,9 @@ fn is_setting(name: &str) -> bool {
 
 /// Returns whether a variable may hold a credential.
 pub(super) fn is_credential(name: &str, value: &str) -> bool {
-    const WORDS: [&str; 8] =
-        ["TOKEN", "SECRET", "PASSWORD", "PASSWD", "CREDENTIAL", "_AUTH", "_KEY", "APIKEY"];
-    let name = name.to_ascii_uppercase();
     // A URL can carry a credential before its host or in its query.
     let in_url = value.split_once("://").is_some_and(|(_, rest)| rest.contains(['@', '?']));
-    WORDS.iter().any(|word| name.contains(word)) || in_url || value.starts_with("hf_")
+    is_credential_name(name) || in_url || value.starts_with("hf_")
 }
 
 /// Returns whether a setting names a cache directory.

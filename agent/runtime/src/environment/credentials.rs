@@ -38,6 +38,14 @@ pub fn is_installer_variable(name: &str) -> bool {
     INSTALLER_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
 }
 
+/// Returns whether a variable may hold a credential, judging by its name.
+pub fn is_credential_name(name: &str) -> bool {
+    const WORDS: [&str; 8] =
+        ["TOKEN", "SECRET", "PASSWORD", "PASSWD", "CREDENTIAL", "_AUTH", "_KEY", "APIKEY"];
+    let name = name.to_ascii_uppercase();
+    WORDS.iter().any(|word| name.contains(word))
+}
+
 /// Masks a build's secrets in text.
 pub(super) struct TextMasker(Option<SecretMasker>);
 

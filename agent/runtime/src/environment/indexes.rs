@@ -6,8 +6,9 @@
 
 use super::credentials::{percent_encoded, without_logins};
 use super::pip_config::PipConfig;
+use super::private_indexes::{IndexCredentials, host_of, lacks_credentials, missing_credentials};
 use super::variables::BuildVariables;
-use super::{EnvironmentSpec, PackageIndex};
+use super::{EnvironmentError, EnvironmentSpec, PackageIndex};
 use crate::workspace::variable_name;
 
 /// uv's strategy that takes a package from the first index that has its name.
@@ -86,8 +87,7 @@ impl IndexSettings {
         }
         settings.add_options([&spec.constraints, &spec.requirements], variables);
 
-        let project_strategy = spec.uv.as_ref().and_then(|uv| uv.strategy.as_deref());
-        if let Some(strategy) = variables.get("UV_INDEX_STRATEGY").or(project_strategy) {
+        if let Some(strategy) = chosen_strategy(spec, variables) {
             settings.strategy = Some(strategy.into());
         }
         settings
@@ -114,6 +114,56 @@ impl IndexSettings {
             self.extra.extend(extra);
             self.strategy = Some(BEST_MATCH.into());
         }
+    }
+
+    /// Returns the URL of an index that refuses this build, because it lacks the credentials.
+    pub(super) fn unreadable_index(&self) -> Option<&str> {
+        let indexes = self.default.iter().chain(&self.extra).filter(|_| !self.no_index);
+        indexes.chain(&self.find_links).map(String::as_str).find(|url| lacks_credentials(url))
+    }
+
+    /// Omits the unreadable extra indexes, at which uv would end its search.
+    pub(super) fn without_unreadable_extras(&self) -> Self {
+        let mut settings = self.clone();
+        settings.extra.retain(|url| !lacks_credentials(url));
+        settings.find_links.retain(|url| !lacks_credentials(url));
+        settings
+    }
+
+    /// Returns the settings with which no public package replaces one of a private extra index, or
+    /// fails if there are none. `configured` has the indexes that uv finds in the node's files.
+    pub(super) fn for_unlocked(
+        &self,
+        spec: &EnvironmentSpec,
+        variables: &BuildVariables,
+        configured: &[PackageIndex],
+        credentials: &IndexCredentials,
+        uses_uv: bool,
+    ) -> Result<Self, EnvironmentError> {
+        let configured = configured.iter().map(|index| self.url_with_login(index, variables));
+        let extra = self.extra.iter().cloned().chain(configured);
+        let mut private: Vec<_> = extra.filter(|url| credentials.is_private(url)).collect();
+
+        let chosen = chosen_strategy(spec, variables);
+        let is_waived = self.no_index || chosen.is_some_and(|strategy| strategy != FIRST_INDEX);
+        let Some(first) = private.first().filter(|_| !is_waived) else { return Ok(self.clone()) };
+        if !uses_uv {
+            return Err(EnvironmentError::PrivateIndex(format!(
+                "pip could take a public package instead of one from the private index {}. Install `uv` \
+                 on the node (a conda environment does not use it), use a lock file or hashes, or make \
+                 that index the only one with `--index-url`",
+                host_of(first)
+            )));
+        }
+
+        // Indexes that were configured for uv keep their order.
+        let mut settings = self.clone();
+        if self.strategy.as_deref() == Some(BEST_MATCH) {
+            settings.extra.retain(|url| !private.contains(url));
+            private.append(&mut settings.extra);
+            (settings.extra, settings.strategy) = (private, Some(FIRST_INDEX.into()));
+        }
+        Ok(settings)
     }
 
     /// Returns the settings for packages that were locked on `index`. With `keep_others`, uv takes
@@ -188,6 +238,15 @@ impl IndexSettings {
         lines += if self.no_index { "--no-index\n" } else { "" };
         lines + if self.prereleases { "--pre\n" } else { "" }
     }
+}
+
+/// Returns the index strategy that the node, the stage or the project has set.
+fn chosen_strategy<'a>(
+    spec: &'a EnvironmentSpec,
+    variables: &'a BuildVariables,
+) -> Option<&'a str> {
+    let project_strategy = spec.uv.as_ref().and_then(|uv| uv.strategy.as_deref());
+    variables.get("UV_INDEX_STRATEGY").or(project_strategy)
 }
 
 /// Converts uv's `NAME=URL` to a URL with that index's login.
@@ -297,6 +356,31 @@ mod tests {
         assert_eq!(strategy(&[("UV_INDEX", "http://a")], ""), None);
         let strict = [("UV_INDEX_STRATEGY", FIRST_INDEX)];
         assert_eq!(strategy(&strict, "--extra-index-url http://a").as_deref(), Some(FIRST_INDEX));
+    }
+
+    #[test]
+    fn private_extra_index_comes_first_and_needs_uv() {
+        let unlocked = |list: &str, host: &[(&str, &str)], uses_uv| {
+            let (spec, variables) = (EnvironmentSpec::default(), BuildVariables::from_pairs(host));
+            let credentials = IndexCredentials::default();
+            settings(host, None, list).for_unlocked(&spec, &variables, &[], &credentials, uses_uv)
+        };
+        let public = "--extra-index-url http://torch";
+        let both = format!("{public} --extra-index-url http://ci:pw@corp");
+
+        let found = unlocked(&both, &[], true).expect("uv");
+        assert_eq!(found.extra, ["http://ci:pw@corp", "http://torch"]);
+        assert_eq!(found.strategy.as_deref(), Some(FIRST_INDEX));
+        let error = unlocked(&both, &[], false).expect_err("pip").to_string();
+        assert!(error.contains("private index corp."), "{error}");
+
+        assert!(unlocked(&both, &[("UV_INDEX_STRATEGY", BEST_MATCH)], false).is_ok());
+        for uses_uv in [false, true] {
+            assert_eq!(
+                unlocked(public, &[], uses_uv).expect("public"),
+                settings(&[], None, public)
+            );
+        }
     }
 
     #[test]

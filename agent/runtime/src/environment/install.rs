@@ -10,6 +10,7 @@ use super::credentials::hide_git_login;
 use super::files::quoted;
 use super::indexes::{IndexSettings, split_index_options};
 use super::pip_config::PipConfig;
+use super::private_indexes::missing_credentials;
 use super::step_runner::StepRunner;
 use super::variables::BuildVariables;
 use super::{EnvironmentError, EnvironmentSpec, PackageIndex};
@@ -41,6 +42,14 @@ struct InstallCall<'a> {
     sourced: Vec<&'a str>,
     flags: &'a [&'a str],
     round: InstallRound,
+}
+
+impl InstallCall<'_> {
+    /// Returns whether every package has a hash, so that no other can take its place.
+    fn is_hashed(&self) -> bool {
+        let mut packages = self.requirements.iter().chain(&self.sourced);
+        packages.all(|line| !is_package(line) || line.contains("--hash="))
+    }
 }
 
 impl<'a> PackageInstaller<'a> {
@@ -168,13 +177,7 @@ for dir in sysconfig.get_config_var('WHEEL_PKG_DIR'), sysconfig.get_path('stdlib
             |line: &&str| round == InstallRound::Deferred || self.round_of(line) == round;
         let sourced = self.spec.uv.iter().flat_map(|uv| &uv.requirements).map(String::as_str);
         let all_lines = || self.spec.requirements.lines().chain(sourced.clone());
-        let is_package = |line: &&str| {
-            !line.trim().is_empty()
-                && (!line.starts_with(['-', '#'])
-                    || line.contains("-r ")
-                    || line.starts_with("--requirement"))
-        };
-        if !all_lines().filter(is_package).any(|line| self.round_of(line) == round) {
+        if !all_lines().any(|line| is_package(line) && self.round_of(line) == round) {
             return Ok(());
         }
 
@@ -187,7 +190,15 @@ for dir in sysconfig.get_config_var('WHEEL_PKG_DIR'), sysconfig.get_path('stdlib
             flags: if is_partial { &["--no-deps"] } else { &[] },
             round,
         };
-        self.run_installer(runner, &call, &self.settings)
+        // The installer's call refuses an unreadable index, which is the first thing to fix.
+        if call.is_hashed() || self.settings.unreadable_index().is_some() {
+            return self.run_installer(runner, &call, &self.settings);
+        }
+
+        let uses_uv = self.uv.is_some();
+        let settings =
+            runner.host.unlocked_settings(self.spec, &self.variables, &self.settings, uses_uv)?;
+        self.run_installer(runner, &call, &settings)
     }
 
     fn run_installer(
@@ -196,6 +207,13 @@ for dir in sysconfig.get_config_var('WHEEL_PKG_DIR'), sysconfig.get_path('stdlib
         call: &InstallCall<'_>,
         settings: &IndexSettings,
     ) -> Result<(), EnvironmentError> {
+        let refusal = settings.unreadable_index().map(missing_credentials);
+        let hint = match refusal {
+            Some(refusal) if !call.is_hashed() => return Err(refusal),
+            refusal => refusal.map(|refusal| refusal.to_string()),
+        };
+        let settings = settings.without_unreadable_extras();
+
         let mut variables = self.variables.clone();
         let (mut command, header) = match self.uv {
             Some(uv) => {
@@ -251,8 +269,17 @@ for dir in sysconfig.get_config_var('WHEEL_PKG_DIR'), sysconfig.get_path('stdlib
             command.arg("-r").arg(runner.write_scratch_file("pyproject.toml", &project)?);
         }
 
-        runner.run(command.args(call.flags), &variables, "install -r requirements.txt").map(drop)
+        let result =
+            runner.run(command.args(call.flags), &variables, "install -r requirements.txt");
+        result.map(drop).map_err(|error| error.with_hint(|_| hint))
     }
+}
+
+/// Returns whether a line of the requirements installs something.
+fn is_package(line: &str) -> bool {
+    let is_option = line.starts_with(['-', '#']);
+    !line.trim().is_empty()
+        && (!is_option || line.contains("-r ") || line.starts_with("--requirement"))
 }
 
 fn uv_install(uv: &Path, runner: &StepRunner<'_>) -> Command {

@@ -45,6 +45,13 @@ impl PipConfig {
         ["1", "y", "yes", "t", "true", "on"].contains(&value.as_str())
     }
 
+    /// Sets pip's variable for each option.
+    pub(super) fn export(&self, variables: &mut BuildVariables) {
+        for (option, value) in &self.0 {
+            variables.set(format!("PIP_{}", option.to_uppercase().replace('-', "_")), value.trim());
+        }
+    }
+
     /// Sets uv's variables for the options besides the indexes, unless the host has set them.
     pub(super) fn translate_for_uv(&self, variables: &mut BuildVariables) {
         for (option, name) in [

@@ -2,10 +2,13 @@
 
 use std::path::PathBuf;
 
+use runyard_requirements::extra_uv_indexes;
+
 use super::credentials::without_logins;
 use super::indexes::IndexSettings;
 use super::key::BuildConditions;
 use super::pip_config::{PipConfig, read_config};
+use super::private_indexes::{IndexCredentials, missing_credentials};
 use super::tool::{PythonInterpreter, find_program, find_python_for_user};
 use super::variables::BuildVariables;
 use super::{BuildSecrets, CacheScope, EnvironmentError, EnvironmentSpec};
@@ -72,7 +75,12 @@ impl BuildHost {
         }
 
         let interpreter = self.interpreter(spec, uv.clone())?;
-        let mut variables = self.variables_without_secrets(spec);
+        let mut variables = self.user_variables();
+        if let Some(scope) = &self.scope {
+            self.refuse_private_configuration(spec, &variables, uv.is_some())?;
+            scope.confine(&mut variables, self.account());
+        }
+        add_stage_variables(&mut variables, spec);
         let secret_names = |secrets: &BuildSecrets| {
             let mut names: Vec<_> = secrets.values.iter().map(|(name, _)| name.clone()).collect();
             names.sort();
@@ -125,7 +133,8 @@ impl BuildHost {
         host_python.map(InterpreterSource::Host)
     }
 
-    fn variables_without_secrets(&self, spec: &EnvironmentSpec) -> BuildVariables {
+    /// Returns the host's variables as they apply to the build user.
+    fn user_variables(&self) -> BuildVariables {
         let mut variables = self.variables.clone();
         variables.remove(&["PYTHONDONTWRITEBYTECODE", "PYTHONHOME", "PYTHONPATH", "VIRTUAL_ENV"]);
         variables.remove(&["CONDA_PREFIX", "CONDA_DEFAULT_ENV", "CONDA_SHLVL"]);
@@ -135,18 +144,44 @@ impl BuildHost {
             variables.set("HOME", home);
             variables.set("USER", &account.name);
         }
-        if let Some(scope) = &self.scope {
-            scope.confine(&mut variables);
+        variables
+    }
+
+    /// Refuses a fork's build if uv's files or conda's settings name a private index. Unlike pip's
+    /// options, they cannot be passed on without the credentials.
+    fn refuse_private_configuration(
+        &self,
+        spec: &EnvironmentSpec,
+        variables: &BuildVariables,
+        uses_uv: bool,
+    ) -> Result<(), EnvironmentError> {
+        let mut texts = self.config_texts(spec, variables, uses_uv);
+        if spec.conda.is_some() {
+            let names = ["CONDA_CHANNELS", "MAMBA_CHANNELS", "CONDA_CHANNEL_ALIAS"];
+            texts.extend(names.map(|name| variables.get(name).map(str::to_owned)));
         }
 
-        for (name, value) in &spec.variables {
-            variables.set(name, value);
-        }
-        for name in ["PYTHONUNBUFFERED", "PYTHONNOUSERSITE", "UV_NO_WRAP"] {
-            variables.set(name, "1");
-        }
-        variables.set("GIT_TERMINAL_PROMPT", "0");
-        variables
+        let credentials = IndexCredentials::load(variables, self.account(), None);
+        let lines = texts.iter().flatten().flat_map(|text| text.lines());
+        let lines = lines.filter(|line| !line.trim_start().starts_with('#'));
+        let mut words = lines.flat_map(|line| line.split([' ', '"', '\'']));
+        let private = words.find(|word| word.contains("://") && credentials.is_private(word));
+        private.map_or(Ok(()), |url| Err(missing_credentials(url)))
+    }
+
+    /// Returns the index settings for requirements that are not locked.
+    pub(super) fn unlocked_settings(
+        &self,
+        spec: &EnvironmentSpec,
+        variables: &BuildVariables,
+        settings: &IndexSettings,
+        uses_uv: bool,
+    ) -> Result<IndexSettings, EnvironmentError> {
+        let credentials = IndexCredentials::load(variables, self.account(), self.secrets.as_ref());
+        let files = if uses_uv { self.config_texts(spec, variables, uses_uv) } else { Vec::new() };
+        let configured: Vec<_> =
+            files.iter().flatten().flat_map(|text| extra_uv_indexes(text)).collect();
+        settings.for_unlocked(spec, variables, &configured, &credentials, uses_uv)
     }
 
     /// Describes the host's settings that select the packages of `spec`, without credentials.
@@ -158,8 +193,27 @@ impl BuildHost {
     ) -> String {
         let pip = PipConfig::load(variables, self.account());
         let indexes = IndexSettings::new(spec, variables, &pip, uses_uv);
+        // A refusal is left to the installation, because a lock file is exempt from it.
+        let indexes = self.unlocked_settings(spec, variables, &indexes, uses_uv).unwrap_or(indexes);
+        let files = self.config_texts(spec, variables, uses_uv);
 
-        let mut files = Vec::new();
+        let other_settings =
+            ["UV_CONSTRAINT", "UV_EXCLUDE_NEWER", "UV_TORCH_BACKEND", "CONDA_CHANNELS"];
+        let other_settings =
+            (other_settings.map(|name| variables.get(name)), pip.get("constraint"));
+        without_logins(
+            &variables.expand(&format!("{spec:?} {indexes:?} {files:?} {other_settings:?}")),
+        )
+    }
+
+    /// Reads the configuration files of uv or micromamba, whichever builds `spec`.
+    fn config_texts(
+        &self,
+        spec: &EnvironmentSpec,
+        variables: &BuildVariables,
+        uses_uv: bool,
+    ) -> Vec<Option<String>> {
+        let mut files: Vec<Option<PathBuf>> = Vec::new();
         if uses_uv {
             files.push(Some("/etc/uv/uv.toml".into()));
             files.push(variables.config_home().map(|dir| dir.join("uv/uv.toml")));
@@ -170,15 +224,16 @@ impl BuildHost {
             files.extend([".condarc", ".mambarc"].map(|name| variables.in_home(name)));
             files.push(variables.get("CONDARC").map(PathBuf::from));
         }
-        let files: Vec<_> =
-            files.iter().flatten().map(|path| read_config(path, self.account())).collect();
-
-        let other_settings =
-            ["UV_CONSTRAINT", "UV_EXCLUDE_NEWER", "UV_TORCH_BACKEND", "CONDA_CHANNELS"];
-        let other_settings =
-            (other_settings.map(|name| variables.get(name)), pip.get("constraint"));
-        without_logins(
-            &variables.expand(&format!("{spec:?} {indexes:?} {files:?} {other_settings:?}")),
-        )
+        files.iter().flatten().map(|path| read_config(path, self.account())).collect()
     }
+}
+
+fn add_stage_variables(variables: &mut BuildVariables, spec: &EnvironmentSpec) {
+    for (name, value) in &spec.variables {
+        variables.set(name, value);
+    }
+    for name in ["PYTHONUNBUFFERED", "PYTHONNOUSERSITE", "UV_NO_WRAP"] {
+        variables.set(name, "1");
+    }
+    variables.set("GIT_TERMINAL_PROMPT", "0");
 }

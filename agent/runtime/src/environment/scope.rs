@@ -3,7 +3,9 @@
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
+use super::private_indexes::withhold_from_host_process;
 use super::variables::BuildVariables;
+use crate::account::Account;
 use crate::workspace::host_environment;
 
 /// Separates the environments of untrusted code from all others.
@@ -16,12 +18,15 @@ pub struct CacheScope {
 }
 
 impl CacheScope {
-    /// Moves a build step's caches to the throwaway home. Also hides the agent's own variables,
-    /// because packages can run code while they are installed.
-    pub(super) fn confine(&self, variables: &mut BuildVariables) {
+    /// Moves a build step's caches to the throwaway home. Also hides the agent's own variables
+    /// and credentials, because packages can run code while they are installed.
+    pub(super) fn confine(&self, variables: &mut BuildVariables, user: Option<&Account>) {
+        // First, while the variables still lead to the node's files.
+        withhold_from_host_process(variables, user);
         variables.0.retain(|name, _| {
             let is_passed = host_environment().iter().any(|(passed, _)| passed == name);
-            let prefixes = ["PIP_", "UV_", "CONDA", "MAMBA_"];
+            let prefixes = ["PIP_", "UV_", "CONDA", "MAMBA_", "POETRY_HTTP_BASIC_"];
+            let is_passed = is_passed || name == "GIT_CONFIG_NOSYSTEM" || name == "GIT_SSH_COMMAND";
             is_passed || prefixes.iter().any(|prefix| name.to_string_lossy().starts_with(prefix))
         });
         variables.remove(&["MAMBA_ROOT_PREFIX"]);

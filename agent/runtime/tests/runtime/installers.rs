@@ -205,6 +205,24 @@ fn uv_builds_with_secrets() {
 }
 
 #[test]
+fn public_package_replaces_no_private_one_and_a_fork_gets_neither() {
+    if skip_without(&["uv"]) {
+        return;
+    }
+    let mut host = IndexedHost::start(&["uv"]);
+    let private = host.index("private").replace("://", &format!("://ci:{PASSWORD}@"));
+    let pip_conf = host.path("pip.conf");
+    std::fs::write(&pip_conf, format!("[global]\nextra-index-url = {private}\n")).expect("written");
+    host.set("PIP_CONFIG_FILE", pip_conf);
+    let spec = list("inhouse\neinops");
+    assert_eq!(host.install(&spec, "inhouse einops"), "1.0@private 1.0@main");
+
+    let scope = CacheScope { name: "fork".into(), home: host.path("home") };
+    let error = get(&host.cache().with_scope(Some(scope)), &spec).expect_err("no credentials");
+    assert!(error.contains("no credentials for the package index 127.0.0.1"), "{error}");
+}
+
+#[test]
 #[ignore = "long: each environment takes pip several seconds"]
 fn pip_takes_packages_from_the_same_indexes() {
     check_index_precedence(IndexedHost::start(&[]));

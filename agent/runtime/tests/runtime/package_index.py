@@ -88,6 +88,7 @@ source_package("main")
 wheel("cu126", "torch", "2.9.0+cu126")
 wheel("cu126", "requests", "2.28.1")
 wheel("private", "inhouse", "1.0")
+wheel("main", "inhouse", "9.0")
 conda_package("private")
 
 

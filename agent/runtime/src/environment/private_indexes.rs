@@ -1,0 +1,178 @@
+//! Recognizes the package indexes that have credentials, and keeps the node's from a fork's code.
+//!
+//! A withheld login is replaced by a placeholder. If the index were removed instead, the installers
+//! would look for its packages on a public one.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+use super::credentials::{is_credential_name, is_installer_variable};
+use super::pip_config::{PipConfig, read_config};
+use super::variables::BuildVariables;
+use super::{BuildSecrets, EnvironmentError};
+use crate::account::Account;
+
+/// Stands for a user name or password that a fork does not get.
+const WITHHELD: &str = "runyard-withheld";
+/// What precedes a token in a URL: a query, or the path of a conda token.
+const TOKEN_PREFIXES: [&str; 2] = ["?", "/t/"];
+
+/// The credentials that the form of an index's URL does not show.
+#[derive(Default)]
+pub(super) struct IndexCredentials {
+    netrc_hosts: Vec<String>,
+    secrets: Vec<String>,
+}
+
+impl IndexCredentials {
+    /// Reads `.netrc` with the permissions of `user`.
+    pub(super) fn load(
+        variables: &BuildVariables,
+        user: Option<&Account>,
+        secrets: Option<&BuildSecrets>,
+    ) -> Self {
+        let file = variables.get("NETRC").map(PathBuf::from);
+        let file = file.or_else(|| variables.in_home(".netrc"));
+        let netrc = file.and_then(|file| read_config(&file, user)).unwrap_or_default();
+        let machines = netrc.split_whitespace().zip(netrc.split_whitespace().skip(1));
+        let machines = machines.filter(|(keyword, _)| *keyword == "machine");
+
+        let secrets = secrets.into_iter().flat_map(|secrets| &secrets.values);
+        let secrets = secrets.map(|(_, value)| value.trim().to_owned());
+        Self {
+            netrc_hosts: machines.map(|(_, host)| host.to_owned()).collect(),
+            secrets: secrets.filter(|value| !value.is_empty()).collect(),
+        }
+    }
+
+    /// Returns whether the index at `url` has credentials, or lacks those that it should have.
+    pub(super) fn is_private(&self, url: &str) -> bool {
+        let has_login = url.contains('@')
+            || TOKEN_PREFIXES.iter().any(|prefix| url.contains(prefix))
+            || self.netrc_hosts.iter().any(|host| host == host_of(url))
+            || self.secrets.iter().any(|secret| url.contains(secret.as_str()));
+        lacks_credentials(url) || (has_login && url.contains("://") && !url.starts_with("file:"))
+    }
+
+    /// Returns `text` with the placeholder for the credentials of each URL.
+    fn withhold(&self, text: &str) -> String {
+        let words = text.split_whitespace().map(|word| match word.split_once("://") {
+            Some((scheme, rest)) if self.is_private(word) => {
+                let mut rest = rest.rsplit('@').next().unwrap_or_default();
+                for prefix in TOKEN_PREFIXES {
+                    rest = rest.split(prefix).next().unwrap_or_default();
+                }
+                format!("{scheme}://{WITHHELD}@{rest}")
+            }
+            _ => word.to_owned(),
+        });
+        words.collect::<Vec<_>>().join(" ")
+    }
+}
+
+/// Returns whether the credentials of `url` were withheld, or are in a variable that is not set.
+pub(super) fn lacks_credentials(url: &str) -> bool {
+    url.contains(WITHHELD) || url.contains("${")
+}
+
+/// Returns the host of `url`, which can be shown without revealing a credential.
+pub(super) fn host_of(url: &str) -> &str {
+    let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
+    let rest = rest.rsplit('@').next().unwrap_or_default();
+    rest.split([':', '/', '?']).next().unwrap_or_default()
+}
+
+/// Returns the refusal of a build that lacks the credentials for the index at `url`.
+pub(super) fn missing_credentials(url: &str) -> EnvironmentError {
+    EnvironmentError::PrivateIndex(format!(
+        "this build has no credentials for the package index {}, and will not take its packages from \
+         another. A fork's run gets none: push its commit to a branch of the repository",
+        host_of(url)
+    ))
+}
+
+/// Removes the credentials from the installers' variables. pip's options become variables too, so that
+/// it reads no file of the node, and git gets neither the node's configuration nor its SSH keys.
+pub(super) fn withhold_from_host_process(variables: &mut BuildVariables, user: Option<&Account>) {
+    let credentials = IndexCredentials::load(variables, user, None);
+    PipConfig::load(variables, user).export(variables);
+    withhold_from_variables(variables, &credentials);
+    variables.set("PIP_CONFIG_FILE", "/dev/null");
+    variables.set("GIT_CONFIG_NOSYSTEM", "1");
+    variables.set("GIT_SSH_COMMAND", "false");
+}
+
+fn withhold_from_variables(variables: &mut BuildVariables, credentials: &IndexCredentials) {
+    variables.0.retain(|name, value| {
+        let (name, text) = (name.to_string_lossy(), value.to_string_lossy().into_owned());
+        if !is_installer_variable(&name) {
+            return true;
+        }
+
+        let is_login = name.ends_with("_USERNAME") || name.ends_with("_PASSWORD");
+        if is_login {
+            *value = WITHHELD.into();
+        } else if text.contains("://") {
+            *value = credentials.withhold(&text).into();
+        }
+        is_login || !(is_credential_name(&name) || name.ends_with("_CLIENT_CERT"))
+    });
+}
+
+/// Returns the host's variables for a fork's stage. `user` is the stage user, if there is one.
+pub fn without_index_credentials(
+    variables: Vec<(OsString, OsString)>,
+    is_container: bool,
+    user: Option<&Account>,
+) -> Vec<(OsString, OsString)> {
+    let mut variables = BuildVariables(variables.into_iter().collect());
+    if is_container {
+        withhold_from_variables(&mut variables, &IndexCredentials::default());
+    } else {
+        withhold_from_host_process(&mut variables, user);
+    }
+
+    // The stage's own pip would skip an index that refuses it, and use the others.
+    let indexes = ["PIP_INDEX_URL", "PIP_EXTRA_INDEX_URL"];
+    if indexes.iter().filter_map(|name| variables.get(name)).any(lacks_credentials) {
+        variables.set("PIP_NO_INDEX", "1");
+    }
+    variables.0.into_iter().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fork_stage_gets_no_index_credentials() {
+        let home = tempfile::tempdir().expect("a folder");
+        let pip_conf = home.path().join("pip.conf");
+        let text = "[global]\nindex-url = https://ci:s3cret@a/simple\ntimeout = 9\n";
+        std::fs::write(&pip_conf, text).expect("written");
+        std::fs::write(home.path().join(".netrc"), "machine b login ci").expect("written");
+        let mut host = BuildVariables::from_pairs(&[
+            ("PIP_EXTRA_INDEX_URL", "https://b/s https://c/s?k=s3cret https://public/s"),
+            ("CONDA_CHANNELS", "https://d/t/s3cret/main"),
+            ("UV_INDEX_CORP_PASSWORD", "s3cret"),
+            ("UV_PUBLISH_TOKEN", "s3cret"),
+        ]);
+        host.set("HOME", home.path());
+        host.set("PIP_CONFIG_FILE", &pip_conf);
+
+        let is_container = false;
+        let stage = without_index_credentials(host.0.into_iter().collect(), is_container, None);
+        assert!(!format!("{stage:?}").contains("s3cret"), "{stage:?}");
+        let stage = BuildVariables(stage.into_iter().collect());
+        let extra = "https://runyard-withheld@b/s https://runyard-withheld@c/s https://public/s";
+        for (name, value) in [
+            ("PIP_INDEX_URL", "https://runyard-withheld@a/simple"),
+            ("PIP_EXTRA_INDEX_URL", extra),
+            ("PIP_CONFIG_FILE", "/dev/null"),
+            ("PIP_TIMEOUT", "9"),
+            ("PIP_NO_INDEX", "1"),
+        ] {
+            assert_eq!(stage.get(name), Some(value), "{name}");
+        }
+    }
+}
