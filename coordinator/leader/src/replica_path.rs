@@ -3,12 +3,17 @@
 use runyard_proto::{agent as wire, relay_port};
 use runyard_state::State;
 use runyard_state::entity::{Attempt, Deployment, Node, Revision, RevisionState};
-
-use crate::deployment_access::is_exposed;
+use runyard_types::is_gateway_exposed;
 
 /// Returns whether the node is known only to its own host, as in `dev` and on a workstation.
 fn is_local(node: &Node) -> bool {
     matches!(node.address.as_str(), "127.0.0.1" | "::1" | "localhost")
+}
+
+/// Returns whether other hosts can reach the node, if only at its gateway.
+fn can_be_reached(node: &Node) -> bool {
+    !is_local(node)
+        || !node.gateway.is_empty() && is_gateway_exposed(&node.gateway, &node.gateway_url)
 }
 
 fn needs_relay(gateway: &Node, node: &Node) -> bool {
@@ -58,7 +63,7 @@ pub(crate) fn requires_loopback(
         && state
             .replicas(&deployment.project, &deployment.name, revision.number)
             .filter_map(|task| node_of(state, task.running_attempt()?))
-            .any(|node| !is_local(node) || !node.gateway.is_empty() && is_exposed(node))
+            .any(can_be_reached)
 }
 
 #[cfg(test)]
