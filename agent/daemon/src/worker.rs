@@ -82,6 +82,7 @@ mod tmp_link;
 mod watcher;
 
 pub(crate) use adoption::{adopt_all, is_expired};
+pub(crate) use cache_scope::protects_caches;
 pub(crate) use container::{engine_client_environment, exec_env_dir, worker_container_engine};
 pub(crate) use context::{ProcessHost, WorkerContext};
 pub(crate) use device_handover::release_devices;

@@ -1,12 +1,19 @@
 //! Keeps a fork's run away from the caches that trusted runs read on a node.
 
 use runyard_state::State;
-use runyard_state::entity::Run;
+use runyard_state::entity::{Approval, Run};
 use runyard_types::TaskKey;
 
 /// Returns whether the task runs code from a fork.
 pub fn is_fork_task(state: &State, key: &TaskKey) -> bool {
     key.run().and_then(|run| state.run(&key.project, run)).is_some_and(|run| run.policy.is_fork())
+}
+
+/// Returns whether the task runs code from a fork that no person has approved, as under `forks: allow`.
+pub(crate) fn is_unapproved_fork_task(state: &State, key: &TaskKey) -> bool {
+    let run = key.run().and_then(|run| state.run(&key.project, run));
+    run.and_then(|run| run.policy.pull_request())
+        .is_some_and(|pull| pull.fork && !matches!(pull.approval, Approval::Given(_)))
 }
 
 /// Returns the cache scope of the run's workers, which is empty for a trusted run. It includes the
@@ -26,10 +33,13 @@ pub(crate) fn cache_scope(run: &Run) -> String {
 #[cfg(test)]
 mod tests {
     use runyard_proto::agent as wire;
+    use runyard_scheduler::{PassOptions, schedule};
     use runyard_test_state::StateFixture;
-    use runyard_types::NodeName;
+    use runyard_types::{NodeName, PROTECTS_CACHES_LABEL};
 
     use crate::desired_set::desired_set;
+    use crate::scheduling::demands::demand;
+    use crate::scheduling::placement::cluster_snapshot;
 
     const FILE: &str =
         "version: 3\nname: p\nstages:\n  a: { run: train, python: requirements.txt }\n";
@@ -44,6 +54,22 @@ mod tests {
             env.queue(&format!("{run}/a"), Vec::new());
         }
         (env, "n1".parse().expect("a name"))
+    }
+
+    #[test]
+    fn unapproved_fork_waits_for_a_node_that_protects_its_caches() {
+        let (env, node) = forks();
+        let mut cluster = cluster_snapshot(&env.state);
+        let task = env.state.tasks.values().next().expect("a task");
+        let demands = [demand(&env.state, task)];
+
+        let plan = schedule(&cluster, &demands, &PassOptions::default());
+        assert!(plan.placements.is_empty());
+        assert!(format!("{:?}", plan.waiting).contains("UnprotectedCaches"), "{:?}", plan.waiting);
+
+        let labels = &mut cluster.nodes.get_mut(&node).expect("the node").labels;
+        labels.insert(PROTECTS_CACHES_LABEL.into(), "true".into());
+        assert_eq!(schedule(&cluster, &demands, &PassOptions::default()).placements.len(), 1);
     }
 
     #[test]

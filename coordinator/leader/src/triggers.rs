@@ -177,8 +177,9 @@ pub fn decide_pull_request(
     }
 
     Ok(match pull.requested_by {
-        _ if !pull.fork || trigger.forks == Forks::Allow => Approval::NotNeeded,
+        _ if !pull.fork => Approval::NotNeeded,
         Some(user) => Approval::Given(user.to_owned()),
+        None if trigger.forks == Forks::Allow => Approval::NotNeeded,
         None => Approval::Pending,
     })
 }

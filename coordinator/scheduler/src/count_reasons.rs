@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use runyard_types::{ByteSize, CpuMilli, GpuShare, NodeName, Taint};
+use runyard_types::{ByteSize, CpuMilli, GpuShare, NodeName, PROTECTS_CACHES_LABEL, Taint};
 
 use crate::constraints::describe_versions;
 use crate::format::format_label;
@@ -217,6 +217,9 @@ fn to_wait_reason(
         Blocker::Arch => WaitReason::Arch {
             requested: resources.constraints.as_ref().and_then(|constraints| constraints.arch),
         },
+        Blocker::Unlabelled if demand.is_fork && detail == PROTECTS_CACHES_LABEL => {
+            WaitReason::UnprotectedCaches
+        }
         Blocker::Unlabelled => {
             let labels = resources.constraints.as_ref().map(|constraints| &constraints.labels);
             let requested = labels.and_then(|labels| labels.get_key_value(detail));

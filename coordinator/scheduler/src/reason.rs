@@ -2,7 +2,9 @@
 
 use std::fmt;
 
-use runyard_types::{Arch, ByteSize, CpuMilli, GpuMilli, GpuShare, NodeName};
+use runyard_types::{
+    Arch, ByteSize, CpuMilli, GpuMilli, GpuShare, NodeName, PROTECTS_CACHES_LABEL,
+};
 
 use crate::format::{format_cpus, format_gpu_thousandths, format_gpus, format_list};
 
@@ -94,6 +96,8 @@ pub enum WaitReason {
     Unlabelled {
         requested: String,
     },
+    /// The task is of a fork that no person approved, and could change the nodes' caches.
+    UnprotectedCaches,
     /// The nodes have this taint, which the task does not tolerate.
     Tainted {
         taint: String,
@@ -296,6 +300,12 @@ impl fmt::Display for WaitReason {
                 None => f.write_str("wrong architecture"),
             },
             Self::Unlabelled { requested } => write!(f, "no label {requested}"),
+            Self::UnprotectedCaches => write!(
+                f,
+                "cannot protect the caches from a fork that no person approved; use `forks: ask`, run \
+                 the agent as root with `--stage-user`, or accept the risk with `runyard nodes label \
+                 NODE {PROTECTS_CACHES_LABEL}=true`"
+            ),
             Self::Tainted { taint } => {
                 write!(f, "tainted {taint}, which the stage does not tolerate")
             }

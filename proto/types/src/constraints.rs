@@ -11,6 +11,9 @@ use serde::{Deserialize, Serialize};
 use crate::constraint_error::ConstraintError;
 use crate::price::Price;
 
+/// The label that is `true` on a node that stops a fork's code from changing the caches of other runs.
+pub const PROTECTS_CACHES_LABEL: &str = "protects-caches";
+
 /// Maximum number of components in a version.
 const COMPONENTS_MAX: usize = 4;
 

@@ -236,7 +236,9 @@ fn check_fork_restrictions(kind: MockKind, name: &str) {
   release: { run: "true", if: 'git.branch == "main"' }
 secrets: [DATA_KEY]
 "#;
-    let cluster = shared_cluster();
+    let cluster = start_cluster();
+    // A fork that no person approves runs only on such a node.
+    cluster.cli(cluster.root(), &["nodes", "label", "node-1", "protects-caches=true"]).exits(0);
     cluster.set_secret("DATA_KEY", "only for this repository");
     let file = cluster.hold().named_in(&pipeline(name, "forks: allow", STAGES));
     let repository = Repository::connect(&cluster, kind, name, &[(FILE, &file)]);

@@ -2,12 +2,14 @@
 
 use runyard_proto::agent as wire;
 use runyard_runtime::environment::find_python;
+use runyard_types::PROTECTS_CACHES_LABEL;
 use runyard_types::is_gateway_exposed;
 
 use super::SessionContext;
 use crate::config::AgentConfig;
 use crate::gpus;
 use crate::host::{host_memory_bytes, interfaces};
+use crate::worker::protects_caches;
 
 /// The part of the inventory that is constant while the agent runs.
 #[derive(Debug, Clone)]
@@ -57,11 +59,16 @@ impl StaticInventory {
         });
         let (gateway, gateway_url) = gateway.unwrap_or_default();
 
+        let mut labels = config.labels.clone();
+        if protects_caches(&ctx.host, &config.stage_users) {
+            labels.entry(PROTECTS_CACHES_LABEL.to_owned()).or_insert_with(|| "true".to_owned());
+        }
+
         wire::Inventory {
             cpu_milli: self.cpu_milli,
             memory_bytes: self.memory_bytes,
             devices: gpus::inventory(&ctx.devices),
-            labels: config.labels.clone(),
+            labels,
             networks: config.networks.clone(),
             isolation: describe_isolation(ctx),
             address,

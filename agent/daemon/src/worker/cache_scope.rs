@@ -12,8 +12,9 @@ use runyard_runtime::environment::CacheScope;
 use runyard_runtime::{ExitReason, ExitStatus, with_read_only_paths};
 
 use super::operator_settings::{is_cache_directory, operator_settings};
-use super::{FrameworkCaches, WorkerContext, WorkerHandle};
+use super::{FrameworkCaches, ProcessHost, WorkerContext, WorkerHandle};
 use crate::fault::WorkerFailure;
+use crate::stage_users::StageUsers;
 
 /// Returns whether the worker is a host process with a cache scope.
 pub(super) fn is_fork_host_process(spec: &WorkerSpec) -> bool {
@@ -68,8 +69,16 @@ pub(super) fn confine_build<T: Send>(
 }
 
 fn can_confine_builds(ctx: &WorkerContext, job: &WorkerHandle) -> bool {
-    let isolation = &ctx.host.isolation;
-    ctx.stage_user(job).is_some() && isolation.read_only_mounts && !isolation.user_namespace
+    ctx.stage_user(job).is_some() && has_privileged_mounts(&ctx.host)
+}
+
+/// Returns whether no fork's code, of any project, can change this node's shared caches.
+pub(crate) fn protects_caches(host: &ProcessHost, users: &StageUsers) -> bool {
+    users.are_all_unprivileged() && has_privileged_mounts(host)
+}
+
+fn has_privileged_mounts(host: &ProcessHost) -> bool {
+    host.isolation.read_only_mounts && !host.isolation.user_namespace
 }
 
 /// Returns the existing directories that other workers read and a scoped worker must not write.

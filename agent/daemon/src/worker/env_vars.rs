@@ -5,7 +5,10 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 
 use runyard_proto::agent::{Serve, WorkerSpec};
-use runyard_runtime::environment::{Activation, private_cache_variables};
+use runyard_runtime::Account;
+use runyard_runtime::environment::{
+    Activation, private_cache_variables, without_index_credentials,
+};
 use runyard_runtime::workspace::{GangEnv, StageEnv, Workspace, host_environment};
 
 use super::cache_scope::is_fork_host_process;
@@ -41,8 +44,8 @@ pub(super) struct NodeEnvContext<'a> {
     /// Whether the stage runs in a container, with the image's binaries and directories instead of
     /// the host's.
     pub(super) is_container: bool,
-    /// The name and home of the stage user, if it is not the agent's own.
-    pub(super) user: Option<(&'a str, &'a Path)>,
+    /// The stage user and its home, if it is not the agent's own.
+    pub(super) user: Option<(&'a Account, &'a Path)>,
     /// The address at which other nodes reach this one.
     pub(super) address: &'a str,
     /// The address at which the other workers of the gang reach this node.
@@ -73,9 +76,13 @@ pub(super) fn variables(
 
     let mut host_env = match node.user {
         _ if node.is_container => host_environment_for_container(),
-        Some((name, home)) => user_environment(name, home),
+        Some((account, home)) => user_environment(&account.name, home),
         None => [host_environment(), &own_user::directories(spec)].concat(),
     };
+    if !spec.cache_scope.is_empty() {
+        let account = node.user.map(|(account, _)| account);
+        host_env = without_index_credentials(host_env, node.is_container, account);
+    }
     // The library variables have the operator's `HF_HOME` if it applies. Later entries replace
     // earlier ones of the same name.
     host_env.retain(|(name, _)| name != "HF_HOME");

@@ -197,7 +197,7 @@ fn shim_spec(
         tmpdir: tmpdir.as_deref(),
         is_container: image.is_some(),
         address: &ctx.address_for(worker),
-        user: account.map(|account| account.name.as_str()).zip(home.as_deref()),
+        user: account.zip(home.as_deref()),
         own_addr: &desired.own_addr,
         master_addr: &desired.master_addr,
         master_port: u16::try_from(desired.master_port).unwrap_or(0),

@@ -11,11 +11,11 @@ use runyard_pipeline::Stage;
 use runyard_scheduler::{Demand, PreemptionBehavior, time_limit_ms};
 use runyard_state::entity::{ResolvedSource, Task, TaskState};
 use runyard_state::{State, is_trial};
-use runyard_types::{DurationMs, NodeName, Parent, TaskKey};
+use runyard_types::{DurationMs, NodeName, PROTECTS_CACHES_LABEL, Parent, TaskKey};
 
 use super::end_times::RequiredTime;
 use super::failed_placements::{failed_placements, hung_nodes};
-use crate::forks::is_fork_task;
+use crate::forks::{is_fork_task, is_unapproved_fork_task};
 use crate::permissions::check_owner_may_submit;
 use crate::shell::awaits_changes;
 
@@ -276,6 +276,10 @@ pub fn demand(state: &State, task: &Task) -> Demand {
     // An image that was resolved for one architecture restricts the task to that architecture.
     if let Some(arch) = task.inputs.iter().find_map(|input| input.arch) {
         resources.constrain(|constraints| constraints.arch = constraints.arch.or(Some(arch)));
+    }
+    if is_unapproved_fork_task(state, &task.key) {
+        let (key, values) = (PROTECTS_CACHES_LABEL.to_owned(), ["true".to_owned()].into());
+        resources.constrain(|constraints| _ = constraints.labels.insert(key, values));
     }
 
     let stage = stage_of(state, &task.key);
