@@ -34,6 +34,28 @@ mkfifo hub/x.lock
 ";
 
 #[test]
+fn credentials_and_globally_ignored_files_reach_a_stage_only_if_included() {
+    let cluster = Cluster::shared(BINARY);
+    let (folder, config) = (cluster.folder("withheld"), tempfile::tempdir().expect("a directory"));
+    let pipeline =
+        "version: 3\nname: withheld\nstages:\n  show: { run: cat .env a.mine || true }\n";
+    let files = [("runyard.yaml", pipeline), (".env", "made-up\n"), ("a.mine", "my notes\n")];
+    write_files(&folder, &files);
+    write_files(config.path(), &[("git/ignore", "*.mine\n")]);
+    let run = |arguments: &[&str]| {
+        let mut command = cluster.command(&folder, arguments);
+        command.env("XDG_CONFIG_HOME", config.path()).env("GIT_CONFIG_GLOBAL", "/dev/null");
+        let output = command.output().expect("the binary starts");
+        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        assert!(output.status.success(), "{text}");
+        ["`--include .env`", "made-up", "my notes"].map(|part| text.contains(part))
+    };
+    assert_eq!(run(&["run"]), [true, false, false]);
+    assert_eq!(run(&["plan", "--include", ".env"]), [false, false, false]);
+    assert_eq!(run(&["run", "--no-cache", "--include", "a.mine"]), [false, true, true]);
+}
+
+#[test]
 fn tracked_files_and_links_reach_stages_and_tails_show_a_bar_once() {
     if runyard_testkit::skip_without(&["git"]) {
         return;

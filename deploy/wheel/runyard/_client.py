@@ -36,11 +36,12 @@ class Client:
         reuse: str | None = None,
         title: str | None = None,
         tags: Tags = (),
+        include: str | Sequence[str] = (),
     ) -> Run:
         """Submits a pipeline with its code, and returns without waiting. The options are those of `runyard run`."""
         assignments = [_assignment(name, value) for name, value in (params or {}).items()]
         flags = options(file=file, param=assignments, stage=stage, no_cache=bool(no_cache), no_promote=bool(no_promote))
-        flags += options(release=bool(release), reuse=reuse, **{"from": from_stage})
+        flags += options(release=bool(release), reuse=reuse, include=include, **{"from": from_stage})
         flags += label_options(title, tags)
         command = self._command.pinned()
         submitted = command.json("run", "--detach", *flags, *options(resume_from=resume_from))

@@ -44,7 +44,7 @@ impl From<PublishedTree> for UploadedTree {
 }
 
 impl Client {
-    /// Uploads the code in `folder`, except files excluded by `.gitignore` or `.runyardignore`.
+    /// Uploads the code in `folder`, except ignored files and untracked credentials.
     pub async fn upload_code_snapshot(
         &self,
         folder: &Path,

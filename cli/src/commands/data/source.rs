@@ -302,6 +302,11 @@ impl PreparedData {
                 placeholders.get_or_init(|| {
                     // Before the upload, which the user can still interrupt.
                     self.unmatched_exclude_warnings(listing).for_each(|line| printer.warn(&line));
+                    if let Some(found) = listing.listed_credentials() {
+                        printer.warn(&escape_controls(&format!(
+                            "warning: the project's viewers can download {found}; --exclude leaves files out"
+                        )));
+                    }
                     self.placeholders_in(listing)
                 });
             })

@@ -18,7 +18,7 @@ use runyard_types::{ByteSize, DurationMs};
 use self::host_stage::HostStage;
 use self::submission::{ShellOptions, ShellSetup};
 use super::remote_command::{self, StdioOptions, WorkerTargetArgs};
-use crate::commands::runs::run::{AdhocResourceArgs, RunSourceArgs};
+use crate::commands::runs::run::{AdhocResourceArgs, IncludeArgs, RunSourceArgs};
 use crate::commands::value_parsers::{parse_duration, parse_size};
 
 /// Starts bash if it is installed, and sh otherwise.
@@ -37,7 +37,7 @@ const ADHOC_ARGUMENTS: [&str; 8] =
 pub(crate) struct Args {
     /// Run, stage, task, attempt or worker; must match one running worker, or a task that has ended
     /// without success
-    #[arg(value_name = "NAME", conflicts_with_all = ADHOC_ARGUMENTS)]
+    #[arg(value_name = "NAME", conflicts_with = "include", conflicts_with_all = ADHOC_ARGUMENTS)]
     target: Option<String>,
     /// Rank of the worker within a gang
     #[arg(long, value_name = "RANK", requires = "target", conflicts_with = "stage")]
@@ -53,6 +53,8 @@ pub(crate) struct Args {
     params: Vec<String>,
     #[command(flatten)]
     resources: AdhocResourceArgs,
+    #[command(flatten)]
+    included: IncludeArgs,
     /// Start with the files that were changed in this earlier shell
     #[arg(long, value_name = "RUN")]
     resume_from: Option<String>,
@@ -126,10 +128,11 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         };
         (client, setup)
     } else {
-        let source = match &args.stage {
+        let mut source = match &args.stage {
             Some(stage) => RunSourceArgs::for_stage(args.file, stage.clone(), args.params),
             None => RunSourceArgs::for_adhoc_script("shell", args.resources, script),
         };
+        source.included = args.included;
         let setup = ShellSetup::of_local_code(env, source, args.stage)?;
         (env.client().await?, setup)
     };

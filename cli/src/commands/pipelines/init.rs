@@ -15,7 +15,7 @@ use runyard_output::{OutputFormat, count, escape_controls};
 use runyard_pipeline::WandbSweep;
 
 use super::pipeline_file::{DEFAULT_NAME, DiagnosticFormat, print_errors};
-use crate::commands::runs::run::{include_in_snapshot, pipeline_name_for_dir};
+use crate::commands::runs::run::{IncludeArgs, include_in_snapshot, pipeline_name_for_dir};
 
 /// Arguments of `runyard init`.
 #[derive(Debug, clap::Args)]
@@ -37,8 +37,10 @@ pub(crate) struct Args {
     #[arg(long)]
     force: bool,
     /// Print the file instead of writing it
-    #[arg(long)]
+    #[arg(long, conflicts_with = "include")]
     dry_run: bool,
+    #[command(flatten)]
+    included: IncludeArgs,
     /// Exit with status 3 if the file has a `TODO`; it is still written
     #[arg(long)]
     strict: bool,
@@ -80,8 +82,9 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         (Some(observed), _) => {
             let mut options =
                 Box::pin(release::options(env, &args.release, &root, observed)).await?;
-            let proposed = runyard_init::propose_datasets(&root, &name, &observed.run, &options);
-            if !args.dry_run && Box::pin(datasets::offer(env, &root, &proposed)).await? {
+            let mut proposed =
+                runyard_init::propose_datasets(&root, &name, &observed.run, &options);
+            if !args.dry_run && Box::pin(datasets::offer(env, &root, &mut proposed)).await? {
                 options.datasets = proposed;
             }
             judged = options.test_data.is_some().then(|| options.clone());
@@ -109,6 +112,12 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         env.printer.write_stdout(generated.text.as_bytes())?;
     }
     if !args.dry_run {
+        if let Some(ignore) = &generated.ignore_text {
+            let path = root.join(runyard_init::IGNORE_FILE_NAME);
+            files::write_file_atomically(&path, ignore, 0o644)?;
+            env.printer.note(&format!("✓ wrote {}", relative_path(&path)));
+        }
+        args.included.apply(env, &root)?;
         if let Some((name, text)) = &generated.environment_file {
             let path = root.join(name);
             check_overwrite(&args, &path)?;
@@ -131,11 +140,6 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         } else {
             format!("! wrote {name}, which is incomplete{more}")
         });
-        if let Some(ignore) = &generated.ignore_text {
-            let path = root.join(runyard_init::IGNORE_FILE_NAME);
-            files::write_file_atomically(&path, ignore, 0o644)?;
-            env.printer.note(&format!("  wrote {}", relative_path(&path)));
-        }
     }
 
     let gap_json = |PipelineGap { stage, message, is_blocking }: &PipelineGap| serde_json::json!({ "stage": stage, "message": message, "blocking": is_blocking });

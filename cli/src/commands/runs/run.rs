@@ -37,7 +37,7 @@ pub(crate) use attach::{AttachOutcome, follow_until_detached};
 use failure_logs::{failed_tasks, is_failed_sweep};
 pub(crate) use file_warnings::snapshot_warnings;
 pub(crate) use git::{work_tree_paths, work_tree_root};
-pub(crate) use includes::{include_in_snapshot, set_replaced_by_dataset};
+pub(crate) use includes::{IncludeArgs, include_in_snapshot, set_replaced_by_dataset};
 pub(crate) use slow_servers::SlowServerNotes;
 pub(crate) use source::{AdhocResourceArgs, RunSourceArgs};
 pub(crate) use submission::{UploadEstimate, prepare_plan, prepare_submission};
@@ -63,10 +63,6 @@ pub(crate) struct Args {
     range: days::DayRangeArgs,
     #[command(flatten)]
     labels: super::label::LabelArgs,
-    /// Give the command this file or folder although git ignores it, and add it to .runyardignore for later
-    /// runs; repeatable
-    #[arg(long, value_name = "PATH", requires = "command")]
-    include: Vec<String>,
     /// Submit the run and return immediately
     #[arg(short, long, conflicts_with_all = ["wait", "exit_status", "timeout"])]
     detach: bool,
@@ -106,9 +102,6 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     Box::pin(offer_workstation(env)).await?;
     if let Some(range) = &args.range.days {
         return Box::pin(days::run(&args, range, env)).await;
-    }
-    for path in &args.include {
-        include_in_snapshot(env, std::path::Path::new("."), path)?;
     }
     let is_local = !args.without_checkout.is_set();
     let file = is_local.then(|| args.source.load_pipeline(env)).transpose()?;

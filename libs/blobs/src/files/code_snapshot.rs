@@ -1,5 +1,5 @@
 //! Lists the files of a code snapshot: what git tracks or does not ignore, without what
-//! `.runyardignore` names.
+//! `.runyardignore` names and without untracked credentials.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
@@ -18,9 +18,8 @@ const ALWAYS_IGNORED: [&str; 2] = [".git", ".runyard"];
 
 /// Lists the code in `dir`, omitting empty directories.
 ///
-/// Ignore rules in parent directories apply only up to the root of a git work tree. The user's
-/// global rules never apply, so that a snapshot is the same for everyone. If git cannot list the
-/// tracked files, the ignore rules alone decide, and [`FileListing::git_errors`] says why.
+/// Ignore rules in parent directories apply only up to the root of a git work tree. If git cannot
+/// list the tracked files, all count as untracked, and [`FileListing::git_errors`] says why.
 ///
 /// A symlink to something in the snapshot becomes a copy of its target. Other symlinks and special
 /// files are omitted and reported in [`FileListing::skipped`].
@@ -77,6 +76,13 @@ fn scan(dir: &Path, limits: ScanLimits, source: CodeSource) -> Result<FileListin
                 pending_dirs.push((full_path, inner_rules));
                 continue;
             }
+            // A symlink has no content of its own: the rules for its target decide.
+            if rules.withholds_as_credentials(&full_path)
+                && entry.file_type().is_ok_and(|kind| kind.is_file())
+            {
+                listing.withheld_credentials.extend(relative(&full_path).ok());
+                continue;
+            }
             if is_dir || !rules.includes_file(&full_path) {
                 if !rules.is_named_by_runyardignore(&full_path, is_dir) {
                     listing.git_ignored.add(&full_path, is_dir, rules.included_folder());
@@ -115,6 +121,7 @@ fn scan(dir: &Path, limits: ScanLimits, source: CodeSource) -> Result<FileListin
 
     listing.files.sort_by(|a, b| a.path.cmp(&b.path));
     listing.missing_submodules.sort();
+    listing.withheld_credentials.sort();
     links::resolve(&mut listing, dir, &found_links, &limits)?;
     listing.skipped.sort_by(|a, b| a.path.cmp(&b.path));
     Ok(listing)
@@ -286,6 +293,42 @@ mod tests {
         let listing = scan_code(&top, ScanLimits::default()).expect("lists");
         assert_eq!(listing.missing_submodules, [RelPath::parse("vendor").expect("a path")]);
         assert_eq!(listing.git_errors, [""; 0]);
+    }
+
+    #[test]
+    fn excludes_file_of_git_applies_to_untracked_files_and_yields_to_gitignore() {
+        let home = tempfile::tempdir().expect("a directory");
+        let dir = home.path().join("top");
+        write(home.path(), &[("ignore", "*.mine\n")]);
+        write(&dir, &[(".gitignore", "!kept.mine\n"), ("ml/tracked.mine", "")]);
+        commit_all(&dir);
+        git(&dir, &["config", "core.excludesFile", "../ignore"]);
+        git(&dir, &["worktree", "add", "-q", "../linked"]);
+        for tree in [dir, home.path().join("linked")] {
+            write(&tree, &[("ml/kept.mine", ""), ("ml/notes.mine", "")]);
+            assert_eq!(code(&tree.join("ml")), ["kept.mine", "tracked.mine"]);
+        }
+    }
+
+    #[test]
+    fn untracked_credentials_are_withheld_unless_a_pattern_names_them() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let withheld = || {
+            let listing = scan_code(dir.path(), ScanLimits::default()).expect("lists");
+            Vec::from_iter(listing.withheld_credentials.iter().map(ToString::to_string))
+        };
+        write(dir.path(), &[("ca.pem", "")]);
+        assert_eq!(withheld(), ["ca.pem"], "nothing is tracked outside a repository");
+
+        commit_all(dir.path());
+        write(dir.path(), &[(".runyardignore", "!/data/\n!/data/**\n!*.key\n!/token\n.envrc\n")]);
+        for name in [".env", ".envrc", "token", "data/a.key", "data/kaggle.json"] {
+            write(dir.path(), &[(name, "")]);
+        }
+        assert_eq!(withheld(), [".env", "data/kaggle.json"]);
+        assert_eq!(code(dir.path()), [".runyardignore", "ca.pem", "data/a.key", "token"]);
+        let commit = scan_checkout(dir.path(), ScanLimits::default()).expect("lists");
+        assert!(commit.withheld_credentials.is_empty());
     }
 
     #[test]

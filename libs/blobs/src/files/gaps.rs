@@ -4,6 +4,8 @@ use std::io::Read as _;
 use std::ops::RangeInclusive;
 use std::path::Path;
 
+use runyard_text::looks_like_credentials;
+
 use super::FileListing;
 use crate::tree::RelPath;
 
@@ -58,18 +60,19 @@ impl FileListing {
         Ok(())
     }
 
-    /// Returns warnings about missing submodules, git's refusals and folders that are
+    /// Returns warnings about missing submodules, credentials, git's refusals and folders that are
     /// included only in part. `subject` names the listing, such as "the code snapshot".
     pub fn missing_content_warnings(&self, subject: &str, origin: FileOrigin) -> Vec<String> {
         let submodule_remedy = origin.submodule_remedy();
         let git_warning = |error| {
             format!(
-                "{subject} lacks any tracked files that an ignore rule matches, because git failed: {error}"
+                "{subject} lacks any tracked files that are ignored or look like credentials, because git failed: {error}"
             )
         };
         let mut warnings: Vec<String> = self.git_errors.iter().map(git_warning).collect();
         warnings.dedup();
         warnings.extend(self.git_ignored.warnings(subject));
+        warnings.extend(self.withheld_credentials_warning());
 
         if !self.missing_submodules.is_empty() {
             warnings.push(format!(
@@ -79,6 +82,27 @@ impl FileListing {
             ));
         }
         warnings
+    }
+
+    /// Names the credentials that a code snapshot leaves out, with the remedies.
+    pub fn withheld_credentials_warning(&self) -> Option<String> {
+        let first =
+            runyard_text::shell_quote_if_needed(self.withheld_credentials.first()?.as_str());
+        Some(format!(
+            "the code snapshot leaves out what looks like credentials: {}; pass values as secrets \
+             (`runyard secrets set NAME`), upload a file for all of the project's viewers with \
+             `--include {first}`, or list it in .runyardignore if no stage needs it",
+            abbreviated_list(&self.withheld_credentials)
+        ))
+    }
+
+    /// Names the listed files that look like credentials. Data is taken whole, so it may have some.
+    pub fn listed_credentials(&self) -> Option<String> {
+        let paths = self.files.iter().map(|file| &file.path);
+        let paths = paths.filter(|path| looks_like_credentials(path.as_str()));
+        let paths = Vec::from_iter(paths.filter_map(|path| self.path_in_tree(path).ok()));
+        (!paths.is_empty())
+            .then(|| format!("what looks like credentials: {}", abbreviated_list(&paths)))
     }
 
     /// Looks for Git LFS pointers. Returns a warning about those whose paths in the tree

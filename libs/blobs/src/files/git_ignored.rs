@@ -153,16 +153,12 @@ impl GitIgnoredPaths {
         } else {
             format!("the two lines `!/{pattern}/` and `!/{pattern}/**`")
         };
-        let mut note = format!(
+        notes.push(format!(
             "the command ran without {}, which git ignores; to upload what it needs, add {}{lines} \
              to .runyardignore, which `run --include PATH` does",
             self.elsewhere.text(),
             if self.elsewhere.groups.len() > 1 { "for example " } else { "" }
-        );
-        if self.elsewhere.groups.keys().any(|group| group.pattern.contains(".env")) {
-            note += ", but pass credentials with --secret";
-        }
-        notes.push(note);
+        ));
         notes
     }
 }

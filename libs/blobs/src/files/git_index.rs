@@ -74,6 +74,16 @@ pub(super) fn exclude_file(work_tree: &Path) -> Option<PathBuf> {
     Some(work_tree.join(OsStr::from_bytes(output.strip_suffix(b"\n")?)))
 }
 
+/// Returns the path of the user's global ignore file, as git would find it in `dir`.
+pub(super) fn global_ignore_file(dir: &Path) -> Option<PathBuf> {
+    if let Ok(output) = git(dir, dir, &["config", "--path", "core.excludesFile"]) {
+        return Some(dir.join(OsStr::from_bytes(output.strip_suffix(b"\n")?)));
+    }
+    let variable = |name| std::env::var_os(name).filter(|it| !it.is_empty()).map(PathBuf::from);
+    let config = variable("XDG_CONFIG_HOME").or_else(|| Some(variable("HOME")?.join(".config")))?;
+    Some(config.join("git/ignore"))
+}
+
 fn git(work_tree: &Path, dir: &Path, arguments: &[&str]) -> Result<Vec<u8>, String> {
     let mut command = Command::new("git");
     // A repository's fsmonitor hook must not run.

@@ -6,11 +6,11 @@ use std::path::Path;
 use std::rc::Rc;
 
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
-use runyard_text::{InvalidText, decode_text};
+use runyard_text::{InvalidText, decode_text, looks_like_credentials};
 
 use super::FileError;
 use super::git_ignored::IncludedFolder;
-use super::git_index::{TrackedPaths, exclude_file, ignores_file_modes};
+use super::git_index::{TrackedPaths, exclude_file, global_ignore_file, ignores_file_modes};
 
 /// Runyard's own ignore file. A `!pattern` in it re-includes files that git ignores.
 const IGNORE_FILE: &str = ".runyardignore";
@@ -55,6 +55,12 @@ impl IgnoreRules {
         let tracked = (source != CodeSource::Commit).then(Rc::default);
         let mut rules = Self { tracked, source, ..Self::default() };
         let work_tree = dir.ancestors().find(|ancestor| is_repository(ancestor));
+        if work_tree.is_none()
+            && source != CodeSource::Commit
+            && let Some(file) = global_ignore_file(dir)
+        {
+            rules.git_files.extend(read_patterns(dir, &file)?);
+        }
         let Some(work_tree) = work_tree.filter(|work_tree| *work_tree != dir) else {
             return Ok(rules);
         };
@@ -105,6 +111,19 @@ impl IgnoreRules {
         innermost_match(&self.runyard_files, path, is_dir).is_some()
     }
 
+    /// Returns whether the file at `path` is untracked, looks like credentials, and is not named by
+    /// a `.runyardignore`. A `!` pattern names it only if the pattern looks like credentials too,
+    /// so `!*.pem` does and `!/data/**` does not.
+    pub(super) fn withholds_as_credentials(&self, path: &Path) -> bool {
+        let is_named = || {
+            let mut matches = self.runyard_files.iter().rev().map(|file| file.matched(path, false));
+            matches.find_map(|matched| matched.inner().copied()).is_some_and(|glob| {
+                glob.original().strip_prefix('!').is_none_or(looks_like_credentials)
+            })
+        };
+        looks_like_credentials(&path.to_string_lossy()) && !self.is_tracked(path) && !is_named()
+    }
+
     /// Returns whether an empty directory at `path` stands for a submodule. A commit has no other
     /// empty directories.
     pub(super) fn is_submodule(&self, path: &Path) -> bool {
@@ -130,8 +149,11 @@ impl IgnoreRules {
         let is_ignored = self.is_git_ignored
             || self.source == CodeSource::MacWorkTree && is_finder_file(path)
             || innermost_match(&self.git_files, path, is_dir) == Some(true);
-        let is_tracked = || self.tracked.as_ref().is_none_or(|tracked| tracked.covers(path));
-        (!is_ignored || is_tracked()).then_some(is_ignored)
+        (!is_ignored || self.is_tracked(path)).then_some(is_ignored)
+    }
+
+    fn is_tracked(&self, path: &Path) -> bool {
+        self.tracked.as_ref().is_none_or(|tracked| tracked.covers(path))
     }
 
     fn enter_repository(
@@ -150,7 +172,7 @@ impl IgnoreRules {
             self.source == CodeSource::MacWorkTree && ignores_file_modes(work_tree);
         self.is_git_ignored = false;
         self.git_files.clear();
-        if let Some(file) = exclude_file(work_tree) {
+        for file in global_ignore_file(work_tree).into_iter().chain(exclude_file(work_tree)) {
             self.git_files.extend(read_patterns(work_tree, &file)?);
         }
         Ok(())

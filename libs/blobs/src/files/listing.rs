@@ -97,6 +97,8 @@ pub struct FileListing {
     pub git_errors: Vec<String>,
     /// What a code snapshot lacks only because git ignores it.
     pub git_ignored: GitIgnoredPaths,
+    /// The untracked files that a code snapshot lacks because they look like credentials.
+    pub withheld_credentials: Vec<RelPath>,
     /// The files that are read only for their copies, and are not in the tree themselves.
     pub(crate) link_targets_outside_tree: BTreeSet<RelPath>,
     /// The prefix removed from each path in the tree.
@@ -119,6 +121,7 @@ impl FileListing {
             missing_submodules: Vec::new(),
             git_errors: Vec::new(),
             git_ignored: GitIgnoredPaths::default(),
+            withheld_credentials: Vec::new(),
             link_targets_outside_tree: BTreeSet::new(),
             stripped_prefix: RelPath::default(),
             single_file_name: None,

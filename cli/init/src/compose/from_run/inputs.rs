@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_pipeline::variable_suffix;
+use runyard_text::looks_like_credentials;
 use serde_json::{Map, Value, json};
 
 use super::super::yaml;
@@ -116,13 +117,14 @@ pub(super) fn data_outside_git(
     let is_written = |path: &str| written.contains(&path);
     paths.extend(tests.flat_map(|it| &it.ignored_paths).filter(|it| !is_written(it)).cloned());
 
-    // `.runyardignore` can include what git ignores. Hidden files and caches are no data; only the user's
-    // global rules ignore them.
+    // `.runyardignore` can include what git ignores. Caches and hidden files are no data, but a
+    // triggered run must not start without the included `.env`.
     let ignored = repository.git_ignored.iter().map(|path| path.trim_end_matches('/'));
     let ignored = BTreeSet::from_iter(ignored.filter(|path| {
         let name = file_name(path);
         let is_generated = name.starts_with("runyard-") || name == EVALUATION_SCRIPT_NAME;
-        !name.starts_with('.') && name != "__pycache__" && !is_generated
+        let is_hidden = name.starts_with('.') && !looks_like_credentials(name);
+        !is_hidden && name != "__pycache__" && !is_generated
     }));
     // A test's data is a path of its own, so that the training's data does not contain it.
     let tests = Vec::from_iter(test_paths(options));

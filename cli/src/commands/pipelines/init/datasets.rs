@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use runyard_blobs::files::{ScanLimits, scan_user_path};
 use runyard_client::CommandContext;
 use runyard_errors::Result;
 use runyard_output::escape_controls;
@@ -12,11 +13,22 @@ use crate::commands::data::datasets;
 use crate::commands::runs::run::set_replaced_by_dataset;
 
 /// Adds each path in `proposed` to its dataset, if the user agrees. Returns whether it did.
+/// First removes the paths that have credentials.
 pub(super) async fn offer(
     env: &CommandContext,
     root: &Path,
-    proposed: &BTreeMap<String, String>,
+    proposed: &mut BTreeMap<String, String>,
 ) -> Result<bool> {
+    for path in Vec::from_iter(proposed.keys().cloned()) {
+        let listing = scan_user_path(&root.join(&path), ScanLimits::default());
+        if let Some(found) = listing.ok().and_then(|it| it.listed_credentials()) {
+            let note =
+                format!("  made no dataset of `{path}`, which has {found}; use secrets instead");
+            env.printer.note(&escape_controls(&note));
+            set_replaced_by_dataset(root, &path, false)?;
+            proposed.remove(&path);
+        }
+    }
     if proposed.is_empty() {
         return Ok(false);
     }
@@ -31,7 +43,7 @@ pub(super) async fn offer(
         return Ok(false);
     }
 
-    for (path, name) in proposed {
+    for (path, name) in &*proposed {
         datasets::add_quietly(env, name, &root.join(path)).await?;
         set_replaced_by_dataset(root, path, true)?;
         let path = runyard_text::shell_quote_if_needed(path);

@@ -120,8 +120,8 @@ pub(super) fn pipeline_text(source: &RunSourceArgs, submission: &AdhocSubmission
     format!("{file:#}\n")
 }
 
-/// If `run` is a failed ad hoc command of this host, names the files that it lacked because git
-/// ignores them.
+/// If `run` is a failed ad hoc command of this host, names the ignored files and the credentials
+/// that it lacked.
 pub(crate) fn note_ignored_files(env: &CommandContext, run: &v1::Run) {
     if run.state != RunState::Failed {
         return;
@@ -135,7 +135,9 @@ pub(crate) fn note_ignored_files(env: &CommandContext, run: &v1::Run) {
     let outputs = values("outputs").filter_map(|output| output["path"].as_str());
     let inputs = values("inputs").filter_map(|input| input.as_str()?.strip_prefix("file:"));
     let declared = outputs.chain(inputs).map(|path| Path::new(path.trim_start_matches("./")));
-    for note in code.git_ignored.failure_notes(&Vec::from_iter(declared)) {
+    let credentials = code.withheld_credentials_warning();
+    let notes = code.git_ignored.failure_notes(&Vec::from_iter(declared));
+    for note in notes.into_iter().chain(credentials) {
         env.printer.note(&format!("note: {}", escape_controls(&note)));
     }
 }

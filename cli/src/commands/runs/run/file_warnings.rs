@@ -49,7 +49,7 @@ pub(crate) fn snapshot_warnings(
     Ok(warnings)
 }
 
-/// Checks the `file:` inputs at `paths`.
+/// Checks the `file:` inputs at `paths`, and returns the warnings about them.
 ///
 /// # Errors
 /// Returns the cause and the remedy if a stage in `only` would get Git LFS pointers or an empty submodule.
@@ -57,13 +57,18 @@ pub(super) fn check_inputs(
     file: &PipelineFile,
     only: &[String],
     paths: &BTreeSet<String>,
-) -> Result<(), String> {
+) -> Result<Vec<String>, String> {
+    let mut warnings = Vec::new();
     for path in paths {
         let Ok(listing) = scan_user_path(&file.folder().join(path), ScanLimits::default()) else {
             continue;
         };
         let (subject, origin) = (format!("`file:{path}`"), FileOrigin::WorkTree);
         listing.check_input(&subject, origin, input_files(&file.pipeline, only, path))?;
+        if let Some(found) = listing.listed_credentials() {
+            warnings
+                .push(format!("the project's viewers can download {subject}, which has {found}"));
+        }
     }
-    Ok(())
+    Ok(warnings)
 }

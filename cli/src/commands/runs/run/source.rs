@@ -7,7 +7,7 @@ use runyard_errors::{CliError, Result};
 use runyard_init::AdhocSubmission;
 use runyard_pipeline::Severity;
 
-use super::{adhoc, host_python, submission};
+use super::{IncludeArgs, adhoc, host_python, submission};
 use crate::commands::pipelines::pipeline_file::{self, DiagnosticFormat, PipelineFile};
 
 /// The resources, limits and set-up of an ad hoc stage.
@@ -50,6 +50,8 @@ pub(crate) struct RunSourceArgs {
     /// Pipeline file; `-` reads from stdin [default: runyard.yaml]
     #[arg(short, long, value_name = "FILE", conflicts_with = "command")]
     pub(super) file: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) included: IncludeArgs,
     /// Set a pipeline parameter
     #[arg(short, long = "param", value_name = "KEY=VALUE")]
     pub(super) params: Vec<String>,
@@ -192,7 +194,9 @@ impl RunSourceArgs {
     pub(crate) fn load_pipeline(&self, env: &CommandContext) -> Result<PipelineFile> {
         let human = DiagnosticFormat::Human;
         let file = if self.command.is_empty() {
-            pipeline_file::load(env, self.file.as_deref(), human)?.with_params(env, &self.params)?
+            let file = pipeline_file::load(env, self.file.as_deref(), human)?;
+            self.included.apply(env, &file.folder())?;
+            file.with_params(env, &self.params)?
         } else {
             self.pipeline_for_command(env)?
         };
@@ -208,6 +212,7 @@ impl RunSourceArgs {
             CliError::failed("failed to get the current directory").because(error)
         })?;
         let stage = adhoc::stage_keys(self)?;
+        self.included.apply(env, &folder)?;
         let python = host_python::select(env, self, &folder)?;
         let submission = AdhocSubmission { folder, stage, python };
         let text = adhoc::pipeline_text(self, &submission);

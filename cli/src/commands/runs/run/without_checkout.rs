@@ -10,7 +10,8 @@ use super::RunSourceArgs;
 
 /// The arguments that need a local pipeline file or a command. Those that require a command are
 /// listed too, because clap waives a requirement that conflicts with another argument.
-const LOCAL_FLAGS: [&str; 19] = [
+const LOCAL_FLAGS: [&str; 20] = [
+    "include",
     "stage",
     "from",
     "only",

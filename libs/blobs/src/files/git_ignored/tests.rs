@@ -81,7 +81,7 @@ fn failure_note_names_ignored_paths_with_advice_that_includes_them() {
 #[test]
 fn only_a_few_paths_are_kept_and_hidden_ones_come_last() {
     let files: String = (10..60).map(|number| format!("data/{number}/a ")).collect();
-    let dir = project("data/*\n.env", "", &(files + ".env"));
+    let dir = project("data/*\n.mine", "", &(files + ".mine"));
     let note = notes(dir.path());
     assert!(note.contains("without `data/10/`, ") && note.contains("15/` and more"), "{note}");
 }
