@@ -132,7 +132,7 @@ fn comment_on_a_public_repository_links_to_a_failed_log_and_quotes_none_of_it() 
     let pull = repository.open(MockPullRequest::new("fix"), &[]);
     repository.wait_status(pull, "failure", "failed");
     let comment = repository.wait_comment(pull, "logs and examples are only on");
-    assert!(!comment.contains("patient-42"), "{comment}");
+    assert!(comment.contains("exit status 1") && !comment.contains("patient-42"), "{comment}");
 }
 
 fn check_rate_limit(kind: MockKind, name: &str) {

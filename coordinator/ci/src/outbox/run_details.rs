@@ -48,7 +48,7 @@ pub(super) async fn make_public(ctx: &CiContext, run: &mut RunSummary) {
         task.log.clear();
         // An overlap's reason is a count, by which the headline recognizes it.
         if !(task.is_overlap_check && OverlapCheck::is_limit_exceeded(&task.reason)) {
-            task.reason.clear();
+            task.reason = public_reason(&task.reason).to_owned();
         }
     }
 
@@ -68,6 +68,14 @@ pub(super) async fn make_public(ctx: &CiContext, run: &mut RunSummary) {
             outcome.summary = format!("{cause}\n{}", outcome.summary);
         }
     }
+}
+
+/// Returns the start of `reason` if that says how the process ended. The rest, and other reasons, may
+/// quote a log or a file.
+fn public_reason(reason: &str) -> &str {
+    let start = reason.split([':', ';', '(', '\n']).next().unwrap_or_default().trim_end();
+    let endings = ["exit status ", "killed by signal ", "timed out after ", "out of memory"];
+    if endings.iter().any(|ending| start.starts_with(ending)) { start } else { "" }
 }
 
 async fn add_forecast(ctx: CiContext, run: &mut RunSummary) {
@@ -160,6 +168,18 @@ fn last_bytes(text: &str, bytes_max: usize) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn public_reason_says_only_how_the_process_ended() {
+        for (reason, expected) in [
+            ("exit status 1", "exit status 1"),
+            ("exit status 1: KeyError: 'patient-42'", "exit status 1"),
+            ("out of memory (peak 2 GiB); request more", "out of memory"),
+            ("row patient-42 has no label: exit status 1", ""),
+        ] {
+            assert_eq!(public_reason(reason), expected);
+        }
+    }
 
     #[test]
     fn log_is_cut_to_its_last_lines_and_bytes() {
