@@ -108,8 +108,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     }
     match recorded_ms {
         Some(at_ms) => env.printer.note(&format!(
-            "revoked tokens and API keys, and disabled or removed users, stay locked out: the blob store \
-             has recorded them up to {}",
+            "revoked tokens, API keys and users stay revoked, as the blob store last recorded them at {}; \
+             if the store is an older copy, those that were revoked later may be valid again",
             time(at_ms)
         )),
         None => env.printer.warn(NO_RECORD_WARNING),
