@@ -158,6 +158,26 @@ fn follower_serves_login_logs_actions_tables_and_gate_diffs() {
 }
 
 #[test]
+fn session_survives_a_change_of_leader_and_a_copy_of_its_cookie_ends_at_logout() {
+    let Some((mut cluster, session)) = start() else { return };
+    let copy = WebSession { origin: session.origin.clone(), cookies: cluster.root().join("copy") };
+    fs_err::copy(&session.cookies, &copy.cookies).expect("copied");
+
+    let leader = cluster.leader();
+    cluster.kill(&leader);
+    wait_for("a new leader that knows the session", PATIENCE, || {
+        if cluster.leader() == leader {
+            return Err("none is elected".to_owned());
+        }
+        let (status, body) = copy.request("api/v1/me", &[]);
+        if status == 200 { Ok(()) } else { Err(format!("{status}: {body}")) }
+    });
+
+    assert_eq!(session.post(&session.origin, "logout", &json!({})).0, 204);
+    assert_eq!(copy.request("api/v1/me", &[]).0, 401);
+}
+
+#[test]
 #[ignore = "long: a million lines"]
 fn log_of_a_million_lines_is_read_by_line_number() {
     let Some((cluster, session)) = start() else { return };
