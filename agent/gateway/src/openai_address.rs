@@ -129,7 +129,12 @@ impl ModelScope<'_> {
             Some((_, Some(model))) if is_read => {
                 let model = percent_decode_str(model).decode_utf8_lossy();
                 let (entry, _) = self.find(&model)?;
-                entry.deployment.keys.load().authenticate(self.keys, &mut Default::default())?;
+                let keys = entry.deployment.keys.load();
+                keys.authenticate(
+                    self.keys,
+                    &mut Default::default(),
+                    /* is_feedback */ false,
+                )?;
                 Ok(describe_model(&model, entry))
             }
             _ => {

@@ -150,7 +150,12 @@ impl Proxy {
 
         let prefix = original_uri.as_ref().map(routing::split_path).map(|(name, _rest)| name);
         let request_id = headers::request_id(&parts.headers, || origin.rng.next());
-        headers::add_forwarded(&mut parts.headers, origin, prefix, is_https);
+        headers::add_forwarded(
+            &mut parts.headers,
+            origin,
+            prefix.map(routing::without_key),
+            is_https,
+        );
         headers::add_via(&mut parts);
         parts.headers.insert(headers::REQUEST_ID, request_id.clone());
         let grpc = is_grpc.then(|| GrpcCall {

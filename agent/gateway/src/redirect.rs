@@ -9,6 +9,7 @@ use http::header::{self, HeaderMap, HeaderValue};
 use http::request::Parts;
 
 use crate::headers;
+use crate::routing::without_key;
 
 /// Adapts the `Location` of a response to the client, if it points to the replica itself. `request`
 /// is the request as the replica saw it, and `prefix` the name that was removed from its path.
@@ -63,15 +64,19 @@ fn client_location(
     // A redirect that only adds or removes a slash lacks the prefix, even if the route happens to
     // be named like the deployment.
     let is_same_route = path.trim_end_matches('/') == requested_path.trim_end_matches('/');
-    let missing_prefix = match prefix {
-        Some(name) if path.split('/').nth(1) != prefix || is_same_route => format!("/{name}"),
-        _ => String::new(),
+    let origin = location.strip_suffix(target)?;
+    // The replica knows the prefix only without its key.
+    let target = match prefix.map(without_key) {
+        Some(name) if path.split('/').nth(1) == Some(name) && !is_same_route => {
+            target.get(1 + name.len()..)?
+        }
+        _ => target,
     };
 
-    let origin = location.strip_suffix(target)?;
+    let prefix = prefix.map(|prefix| format!("/{prefix}")).unwrap_or_default();
     Some(match origin.strip_prefix("http://") {
-        Some(authority) if is_https => format!("https://{authority}{missing_prefix}{target}"),
-        _ => format!("{origin}{missing_prefix}{target}"),
+        Some(authority) if is_https => format!("https://{authority}{prefix}{target}"),
+        _ => format!("{origin}{prefix}{target}"),
     })
 }
 
@@ -96,6 +101,14 @@ mod tests {
         ] {
             let found = client_location(location, Some("gw:80"), requested, Some("digits"), false);
             assert_eq!(found.as_deref().unwrap_or(location), expected.unwrap_or(location));
+        }
+    }
+
+    #[test]
+    fn redirect_keeps_the_key_of_the_url() {
+        for location in ["/b?c", "/digits/b?c"] {
+            let found = client_location(location, None, "/a", Some("digits~key"), false);
+            assert_eq!(found.as_deref(), Some("/digits~key/b?c"));
         }
     }
 

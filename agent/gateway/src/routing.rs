@@ -291,9 +291,14 @@ fn has_answered(deployment: &Deployment, grpc_target: &str) -> bool {
     store.has_grpc_target(&deployment.project, &deployment.name, grpc_target)
 }
 
+/// Returns the first segment of a path without its `~KEY`.
+pub(crate) fn without_key(segment: &str) -> &str {
+    segment.split_once(URL_KEY_SEPARATOR).map_or(segment, |(name, _key)| name)
+}
+
 /// Splits `NAME` or `NAME@PROJECT`, and drops a final `~KEY`.
 pub(crate) fn split_name(text: &str) -> (&str, Option<&str>) {
-    let text = text.split_once(URL_KEY_SEPARATOR).map_or(text, |(text, _key)| text);
+    let text = without_key(text);
     text.split_once('@').map_or((text, None), |(name, project)| (name, Some(project)))
 }
 

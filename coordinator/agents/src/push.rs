@@ -23,7 +23,7 @@ pub(crate) async fn push_desired(ctx: SessionContext, node: NodeName, sender: Se
         let now_ms = ctx.soft_state.leadership_age_ms();
         let update = {
             let view = ctx.replicated.local_view();
-            push_state.next_update_with_run_keys(
+            push_state.next_update(
                 &ctx.soft_state,
                 &view,
                 ctx.identity.generation,

@@ -3,17 +3,10 @@
 
 use runyard_pipeline::Deploy;
 use runyard_state::State;
-use runyard_state::entity::{Deployment, DeploymentAccess, Node, ReleaseVersion};
+use runyard_state::entity::{Deployment, DeploymentAccess, Node};
 use runyard_types::{ProjectName, Protocol, is_gateway_exposed};
 
-use crate::routes::project_gateways;
-
-const FIRST_CLOSED_BY_DEFAULT: ReleaseVersion = ReleaseVersion(0, 7, 0);
-
-/// Returns whether the node's gateway can only ask for a key in all requests or in none.
-pub(crate) fn has_old_gateway(node: &Node) -> bool {
-    node.has_agent_before(FIRST_CLOSED_BY_DEFAULT)
-}
+use crate::routes::{has_old_gateway, project_gateways};
 
 /// Returns whether other hosts may reach the node's gateway. An old agent can report a loopback address
 /// although it listens on all.

@@ -7,8 +7,7 @@ use runyard_state::State;
 use runyard_state::entity::{Liveness, Node, Revision, Run, Task};
 use runyard_types::{ProjectName, Protocol};
 
-use crate::deployment_access::has_old_gateway;
-use crate::routes;
+use crate::routes::{self, has_old_gateway};
 
 /// Returns the gateway at which the project's stages call its deployments.
 pub(crate) fn stage_gateway<'a>(state: &'a State, project: &ProjectName) -> Option<&'a Node> {

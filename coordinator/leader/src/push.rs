@@ -43,21 +43,9 @@ pub struct PushState {
 
 impl PushState {
     /// Returns the desired set to send to the node now, or `None` if there is nothing to send.
-    /// `now_ms` must come from a monotonic clock.
+    /// `now_ms` must come from a monotonic clock. The keys by which stages call deployments are
+    /// derived from the cluster's `encryption_key`.
     pub fn next_update(
-        &mut self,
-        soft_state: &LeaderSoftState,
-        view: &StateView,
-        cluster_generation: u64,
-        node: &NodeName,
-        now_ms: u64,
-    ) -> Option<DesiredSet> {
-        self.next_update_with_run_keys(soft_state, view, cluster_generation, node, now_ms, || None)
-    }
-
-    /// Like [`Self::next_update`], with the keys by which stages call deployments. They are derived from
-    /// the cluster's `encryption_key`.
-    pub fn next_update_with_run_keys(
         &mut self,
         soft_state: &LeaderSoftState,
         view: &StateView,
@@ -191,7 +179,8 @@ mod tests {
         let mut push = PushState::default();
         let mut sent_count = |state: &State, now_ms: u64| {
             let view = StateView { index: 1, state: Arc::new(state.clone()) };
-            push.next_update(&soft_state, &view, 1, &name, now_ms).map(|set| set.workers.len())
+            push.next_update(&soft_state, &view, 1, &name, now_ms, || None)
+                .map(|set| set.workers.len())
         };
         assert_eq!(sent_count(&env.state, 0), Some(3));
 

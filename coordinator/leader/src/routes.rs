@@ -10,7 +10,6 @@ use runyard_state::entity::{
 use runyard_types::{DurationMs, Name, ProjectName, Protocol};
 use serde::Serialize;
 
-use crate::deployment_access::has_old_gateway;
 use crate::replica_path;
 use crate::soft_state::LeaderSoftState;
 
@@ -21,6 +20,12 @@ const WATCH_WARM_UP_MAX: DurationMs = DurationMs(60_000);
 const FIRST_WITH_KEYS: ReleaseVersion = ReleaseVersion(0, 2, 0);
 /// Gateways before this release pass a project's keys on to the replicas of its open deployments.
 const FIRST_WITH_PROJECT_KEYS: ReleaseVersion = ReleaseVersion(0, 6, 0);
+const FIRST_CLOSED_BY_DEFAULT: ReleaseVersion = ReleaseVersion(0, 7, 0);
+
+/// Returns whether the node's gateway can only ask for a key in all requests or in none.
+pub(crate) fn has_old_gateway(node: &Node) -> bool {
+    node.has_agent_before(FIRST_CLOSED_BY_DEFAULT)
+}
 
 /// Returns whether the node runs a gateway that gets routes.
 fn has_gateway(node: &Node) -> bool {

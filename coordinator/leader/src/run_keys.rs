@@ -12,9 +12,9 @@ use runyard_state::State;
 use runyard_state::entity::Run;
 use runyard_types::{API_KEY_PREFIX, Digest, NodeName, Protocol, URL_KEY_SEPARATOR};
 
-use crate::deployment_access::{has_old_gateway, is_exposed};
+use crate::deployment_access::is_exposed;
 use crate::deployment_variables::stage_gateway;
-use crate::routes::gateways;
+use crate::routes::{gateways, has_old_gateway};
 
 /// The name under which replicas and `runyard usage` know all these keys.
 const KEY_NAME: &str = "runyard-stage";
@@ -71,11 +71,11 @@ pub(crate) fn add_to_set(
     }
 }
 
-/// Returns the run's key for each of its deployments that needs one. A gRPC client takes no path.
+/// Returns the run's key for each of its deployments that needs one.
 fn keys_of<'a>(state: &State, run: &'a Run, secret: &EncryptionKey) -> Vec<(&'a Deploy, String)> {
     let project = &run.project;
     let keys = run.deploy_stages().filter_map(|(_, deploy)| {
-        let is_called = deploy.protocol == Protocol::Http && run.policy.no_promote.is_none();
+        let is_called = deploy.protocol != Protocol::None && run.policy.no_promote.is_none();
         let gateway = is_called.then(|| stage_gateway(state, project))??;
         let needs_key = is_exposed(gateway)
             && !has_old_gateway(gateway)

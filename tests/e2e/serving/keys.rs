@@ -44,7 +44,7 @@ fn exposed_gateway_admits_only_the_runs_stages_until_the_deployment_is_public() 
     deploy: { name: shop, model: shop@1, run: exec python3 -S server.py }
   smoke:
     needs: serve
-    run: python3 -S -c 'import sys, urllib.request as r; r.build_opener(r.ProxyHandler({})).open(sys.argv[1])' "$RUNYARD_DEPLOYMENT_SHOP/predict"
+    run: python3 -S -c 'import sys, urllib.request as r; print(r.build_opener(r.ProxyHandler({})).open(sys.argv[1]).url)' "$RUNYARD_DEPLOYMENT_SHOP/predict"
 "#;
     let gateway = reserve_address([127, 0, 0, 1].into()).expect("a free port");
     // This URL does not name loopback, but Linux connects it there.
@@ -56,6 +56,7 @@ fn exposed_gateway_admits_only_the_runs_stages_until_the_deployment_is_public() 
     let first = shop.cli(&["run", "--wait"]).exits(0);
     assert!(first.to_string().contains("runyard deploy keys add shop"), "{first}");
     assert_eq!(predict(gateway, "", &[]).0, 401);
+    shop.assert_prints(&["logs", "shop-1/smoke"], "/shop~***/predict");
 
     shop.configure(&["run: exec python3 -S server.py", "public: true"]);
     shop.deploy("one");

@@ -359,7 +359,7 @@ impl SimServer {
                 continue;
             }
             if let Some(set) =
-                session.pushed.next_update(&leader.live, &view, generation, name, age)
+                session.pushed.next_update(&leader.live, &view, generation, name, age, || None)
             {
                 turn.out.agents.push((name.clone(), ToAgent::Desired(session.number, set)));
             }

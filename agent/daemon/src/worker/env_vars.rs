@@ -10,6 +10,7 @@ use runyard_runtime::environment::{
     Activation, private_cache_variables, without_index_credentials,
 };
 use runyard_runtime::workspace::{GangEnv, StageEnv, Workspace, host_environment};
+use runyard_types::URL_KEY_SEPARATOR;
 
 use super::cache_scope::is_fork_host_process;
 use super::prepared::PreparedWorker;
@@ -56,6 +57,12 @@ pub(super) struct NodeEnvContext<'a> {
     pub(super) library_variables: &'a [(String, String)],
     /// The worker's device UUIDs in the order of their CUDA indexes, if they can be numbered.
     pub(super) numbered_devices: Option<&'a [String]>,
+}
+
+/// Returns the API keys at the end of the deployments' URLs. HTTP clients print a URL in their errors.
+pub(super) fn deployment_keys(spec: &WorkerSpec) -> Vec<String> {
+    let urls = spec.env.iter().filter(|(name, _)| name.starts_with("RUNYARD_DEPLOYMENT_"));
+    urls.filter_map(|(_, url)| Some(url.split_once(URL_KEY_SEPARATOR)?.1.to_owned())).collect()
 }
 
 /// Returns a worker's environment, sorted by name.

@@ -18,7 +18,7 @@ use runyard_types::DurationMs;
 
 use super::command_line::{CommandLine, command_line, direct_argv};
 use super::container_defaults::with_container_defaults;
-use super::env_vars::{NodeEnvContext, variables};
+use super::env_vars::{NodeEnvContext, deployment_keys, variables};
 use super::fetch_staging::with_fetch_staging;
 use super::framework_caches::uses_framework_cache;
 use super::gpu_numbers::gpu_numbers;
@@ -281,7 +281,7 @@ fn shim_spec(
         uid: worker.unique_name.clone(),
         log_notices: [prepared.snapshot_changes.notices.clone(), libraries.notices, mlflow.notices]
             .concat(),
-        masked_texts: mlflow.masked,
+        masked_texts: [mlflow.masked, deployment_keys(&spec)].concat(),
         spool,
         limits,
         grace_ms: spec.grace_ms,

@@ -88,6 +88,13 @@ async fn replica_sees_the_name_of_the_key_and_not_the_key() {
 }
 
 #[tokio::test]
+async fn key_in_the_url_does_not_reach_the_replica() {
+    let backend = Backend::showing(&["x-forwarded-prefix", "x-runyard-key-name"]).await;
+    let env = Env::serving(vec![protected(&backend)]).await;
+    assert_eq!(env.get("/digits~web-secret/a").await.body, "/a /digits web");
+}
+
+#[tokio::test]
 async fn rate_limit_is_per_key_and_survives_route_updates() {
     let backend = Backend::saying("hello").await;
     let env = Env::serving(vec![protected(&backend)]).await;
