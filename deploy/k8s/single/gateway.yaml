@@ -1,6 +1,7 @@
 # Requests to deployed models. Every agent runs a gateway, which reaches the replicas on all nodes:
 #   kubectl -n runyard port-forward service/runyard-gateway 7480 &
-#   curl http://localhost:7480/DEPLOYMENT/
+#   KEY=$(runyard deploy keys add DEPLOYMENT me)
+#   curl -H "Authorization: Bearer $KEY" http://localhost:7480/DEPLOYMENT/
 apiVersion: v1
 kind: Service
 metadata:
