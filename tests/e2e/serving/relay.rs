@@ -2,9 +2,9 @@
 
 use std::net::TcpStream;
 
-use runyard_harness::{Cluster, write_script};
+use runyard_harness::{Cluster, wait_for, write_script};
 
-use super::fixture::{BINARY, Shop, predict};
+use super::fixture::{BINARY, Shop, TIMEOUT, predict};
 
 /// Gives the nodes an address at which a server on 127.0.0.1 does not answer, as on a network.
 const ADVERTISE: &str = r#"for arg; do
@@ -24,7 +24,8 @@ fn replica_is_reached_only_through_its_relay_which_outlives_the_agent() {
 
     let shown = shop.wait_until("a replica", |_| true);
     let address = shown["revisions"][0]["replicas"][0]["address"].as_str().expect("an address");
-    assert!(address.starts_with("127.0.0.2:") && TcpStream::connect(address).is_err(), "{shown}");
+    let port = address.strip_prefix("127.0.0.1:").expect("the address on which it listens");
+    assert!(TcpStream::connect(format!("127.0.0.2:{port}")).is_err(), "{shown}");
 
     let added = shop.cli(&["deploy", "keys", "add", "shop", "app"]);
     let key = format!("authorization: Bearer {}", added.exits(0).stdout.trim());
@@ -41,5 +42,13 @@ fn replica_is_reached_only_through_its_relay_which_outlives_the_agent() {
     }
     shop.cluster.start("coordinator");
     shop.cluster.start("node-2");
+
+    // The new agent replaces a dead relay, and the replica stays.
+    assert_ne!(shop.cluster.kill_relays("node-2"), 0);
+    wait_for("another relay", TIMEOUT, || match predict(shop.gateway(), "", &[&key]) {
+        (200, _) => Ok(()),
+        other => Err(format!("{other:?}")),
+    });
+    shop.assert_prints(&["deploy", "get", "shop", "-o", "json"], address);
     shop.stop();
 }

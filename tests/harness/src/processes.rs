@@ -17,7 +17,7 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(30);
 
 /// Returns the PID and command line of each process that belongs to `folder`.
-fn of(folder: &Path) -> Vec<(i32, String)> {
+pub(crate) fn of(folder: &Path) -> Vec<(i32, String)> {
     // The product resolves symlinks in the paths that it passes on, and `target` or TMPDIR may be one.
     let resolved = folder.canonicalize().unwrap_or_else(|_| folder.to_owned());
     let needles = [folder, &resolved].map(|path| path.display().to_string());

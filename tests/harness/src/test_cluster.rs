@@ -159,6 +159,16 @@ impl Cluster {
         Some(shim)
     }
 
+    /// Kills a node's relays with SIGKILL, and returns their number.
+    pub fn kill_relays(&self, node: &str) -> usize {
+        let mut relays = crate::processes::of(&self.agent_dir(node));
+        relays.retain(|(_, command)| command.contains(" __relay "));
+        for (pid, _) in &relays {
+            let _ = kill(Pid::from_raw(*pid), Signal::SIGKILL);
+        }
+        relays.len()
+    }
+
     /// Kills a node's agent and all its shims, as a crash of its host would.
     pub fn kill_host(&mut self, node: &str) {
         self.kill(node);

@@ -10,6 +10,7 @@ use runyard_gateway::{Route, RouteRevision};
 use runyard_types::{DeploymentName, DurationMs, ProjectName};
 
 use crate::common::{Backend, Body, Env, SOON, revision, route, text};
+use crate::relay::Relayed;
 
 const SERVING: &[u8] = &[0, 0, 0, 0, 2, 8, 1];
 const NOT_SERVING: &[u8] = &[0, 0, 0, 0, 2, 8, 2];
@@ -84,6 +85,16 @@ async fn only_statuses_that_blame_the_server_are_errors() {
 
     let outcomes = env.until(1, "idle", |report| report.in_flight == 0).await.outcomes;
     assert_eq!((outcomes.success, outcomes.client_error, outcomes.server_error), (2, 3, 2));
+}
+
+#[tokio::test]
+async fn health_check_and_calls_pass_a_relay() {
+    let direct = server(Some(SERVING)).await;
+    let mut relayed = Relayed::to(direct.replicas[0].address.parse().expect("an address")).await;
+    relayed.revision.grpc = true;
+    relayed.route();
+    relayed.env.until_ready(1).await;
+    assert_eq!(call(&relayed.env, "/Trailers/8", None).await, 8);
 }
 
 #[tokio::test]

@@ -28,14 +28,14 @@ fn node() -> (NodeTls, Digest) {
 }
 
 /// A gateway without routes, and a relay that accepts it.
-struct Relayed {
-    env: Env,
-    revision: RouteRevision,
+pub(crate) struct Relayed {
+    pub(crate) env: Env,
+    pub(crate) revision: RouteRevision,
     gateways: watch::Sender<BTreeSet<Digest>>,
 }
 
 impl Relayed {
-    async fn to(replica: SocketAddr) -> Self {
+    pub(crate) async fn to(replica: SocketAddr) -> Self {
         let ((gateway_tls, gateway_key), (relay_tls, key)) = (node(), node());
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("an address").to_string();
@@ -52,7 +52,7 @@ impl Relayed {
         Self { env, revision, gateways }
     }
 
-    fn route(&self) {
+    pub(crate) fn route(&self) {
         self.env.gateway.set_routes(vec![route(1, vec![self.revision.clone()])]);
     }
 }

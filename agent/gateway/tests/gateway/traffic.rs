@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use crate::common::holding::wait_for;
 use crate::common::{Backend, Env, SOON, revision, route, text, with_status};
+use crate::relay::Relayed;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use http::{Request, Response};
@@ -161,9 +162,16 @@ async fn websocket_upgrade_is_proxied() {
             .expect("an answer")
     })
     .await;
-    let env = Env::start().await;
-    env.gateway.set_routes(vec![route(1, vec![revision(1, 1_000, &[backend.address])])]);
-    env.until_ready(1).await;
+    let direct = Env::serving_one(revision(1, 1_000, &[backend.address])).await;
+    let relayed = Relayed::to(backend.address).await;
+    relayed.route();
+    relayed.env.until_ready(1).await;
+    for env in [&direct, &relayed.env] {
+        assert_upgrade_echoes(env).await;
+    }
+}
+
+async fn assert_upgrade_echoes(env: &Env) {
     let mut stream = TcpStream::connect(env.gateway.address()).await.expect("a connection");
     let head = "GET /digits/ws HTTP/1.1\r\nhost: x\r\nconnection: Upgrade\r\nupgrade: echo\r\n\r\n";
     stream.write_all(head.as_bytes()).await.expect("room");

@@ -328,7 +328,12 @@ fn sum_by_key<'a, K: Ord + Clone + 'a>(
 
 fn replica(ctx: &ServerContext, state: &State, task: &Task, is_ready: bool) -> v1::Replica {
     let worker = task.attempts.last().and_then(|attempt| attempt.workers.first());
-    let address = task.attempts.last().and_then(|attempt| replica_address(state, attempt));
+    let address = task.attempts.last().and_then(|attempt| match worker {
+        Some(worker) if attempt.listens_on_loopback && worker.port != 0 => {
+            Some(format!("127.0.0.1:{}", worker.port))
+        }
+        _ => replica_address(state, attempt),
+    });
     v1::Replica {
         task: task.key.to_string(),
         node: worker.map(|worker| worker.node.to_string()).unwrap_or_default(),
