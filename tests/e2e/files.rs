@@ -51,8 +51,27 @@ fn credentials_and_globally_ignored_files_reach_a_stage_only_if_included() {
         ["`--include .env`", "made-up", "my notes"].map(|part| text.contains(part))
     };
     assert_eq!(run(&["run"]), [true, false, false]);
-    assert_eq!(run(&["plan", "--include", ".env"]), [false, false, false]);
+    assert_eq!(run(&["run", "--no-cache", "--include", ".env"]), [false, true, false]);
     assert_eq!(run(&["run", "--no-cache", "--include", "a.mine"]), [false, true, true]);
+}
+
+#[test]
+fn data_folder_with_credentials_is_refused_unless_they_are_named() {
+    let cluster = Cluster::shared(BINARY);
+    let folder = cluster.folder("keyed-data");
+    write_files(&folder, &[("data/a.csv", "x\n1\n"), ("data/kaggle.json", "{}")]);
+    let is_refused = |arguments: &str| {
+        let output = cluster.command(&folder, &Vec::from_iter(arguments.split(' '))).output();
+        let output = output.expect("the binary starts");
+        let text = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success() || text.contains("has what looks like cred"), "{text}");
+        !output.status.success()
+    };
+    assert!(is_refused("datasets add keyed-data data"));
+    assert!(!is_refused("datasets add keyed-data data --exclude kaggle.json"));
+    assert!(!is_refused("datasets add keyed-data data --exclude !kaggle.json"));
+    assert!(is_refused("run --input d=file:data -- true"));
+    assert!(!is_refused("run --input d=file:data --include data/kaggle.json -- true"));
 }
 
 #[test]

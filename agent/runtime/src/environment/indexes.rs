@@ -15,6 +15,12 @@ use crate::workspace::variable_name;
 const FIRST_INDEX: &str = "first-index";
 /// uv's strategy that takes the best version from any index, as pip does.
 const BEST_MATCH: &str = "unsafe-best-match";
+/// The host of PyTorch's indexes. Only PyTorch publishes there, but also old copies of other packages.
+const PYTORCH_HOST: &str = "download.pytorch.org";
+/// The packages of which PyTorch's indexes have builds of their own.
+const PYTORCH_PACKAGES: &str = "torch torchvision torchaudio torchao torchcodec torchrec torchtext \
+                                xformers fbgemm-gpu triton triton-rocm triton-xpu pytorch-triton \
+                                pytorch-triton-rocm pytorch-triton-xpu";
 
 /// The sources that one call of an installer takes packages from. The debug form, with the field
 /// names, is part of the content key.
@@ -130,7 +136,7 @@ impl IndexSettings {
         settings
     }
 
-    /// Returns the settings with which no public package replaces one of a private extra index, or
+    /// Returns the settings with which no public package replaces one of a private index, or
     /// fails if there are none. `configured` has the indexes that uv finds in the node's files.
     pub(super) fn for_unlocked(
         &self,
@@ -141,12 +147,16 @@ impl IndexSettings {
         uses_uv: bool,
     ) -> Result<Self, EnvironmentError> {
         let configured = configured.iter().map(|index| self.url_with_login(index, variables));
-        let extra = self.extra.iter().cloned().chain(configured);
-        let mut private: Vec<_> = extra.filter(|url| credentials.is_private(url)).collect();
+        let extra: Vec<_> = self.extra.iter().cloned().chain(configured).collect();
+        let (private, public): (Vec<_>, Vec<_>) =
+            extra.iter().chain(&self.default).partition(|url| credentials.is_private(url));
+        let (pytorch, open): (Vec<_>, Vec<_>) =
+            public.into_iter().partition(|url| url.contains(PYTORCH_HOST));
 
         let chosen = chosen_strategy(spec, variables);
         let is_waived = self.no_index || chosen.is_some_and(|strategy| strategy != FIRST_INDEX);
-        let Some(first) = private.first().filter(|_| !is_waived) else { return Ok(self.clone()) };
+        let is_exposed = !is_waived && (self.default.is_none() || !open.is_empty());
+        let Some(first) = private.first().filter(|_| is_exposed) else { return Ok(self.clone()) };
         if !uses_uv {
             return Err(EnvironmentError::PrivateIndex(format!(
                 "pip could take a public package instead of one from the private index {}. Install `uv` \
@@ -159,11 +169,26 @@ impl IndexSettings {
         // Indexes that were configured for uv keep their order.
         let mut settings = self.clone();
         if self.strategy.as_deref() == Some(BEST_MATCH) {
-            settings.extra.retain(|url| !private.contains(url));
-            private.append(&mut settings.extra);
-            (settings.extra, settings.strategy) = (private, Some(FIRST_INDEX.into()));
+            settings.strategy = Some(FIRST_INDEX.into());
+            settings.extra = private.into_iter().chain(open).cloned().collect();
+            settings.default = self.default.as_ref().and_then(|_| settings.extra.pop());
+            // uv adds the files of a `--find-links` page to those of the first index.
+            for index in pytorch.iter().map(|url| url.trim_end_matches('/')) {
+                let pages = PYTORCH_PACKAGES.split(' ').map(|name| format!("{index}/{name}/"));
+                settings.find_links.extend(pages);
+            }
         }
         Ok(settings)
+    }
+
+    /// Returns the `--find-links` pages that `earlier` lacks.
+    pub(super) fn added_pages(&self, earlier: &Self) -> &[String] {
+        self.find_links.get(earlier.find_links.len()..).unwrap_or_default()
+    }
+
+    /// Removes the `--find-links` pages that are lines of `text`.
+    pub(super) fn remove_pages(&mut self, text: &str) {
+        self.find_links.retain(|url| !text.lines().any(|line| line == url));
     }
 
     /// Returns the settings for packages that were locked on `index`. With `keep_others`, uv takes
@@ -359,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn private_extra_index_comes_first_and_needs_uv() {
+    fn private_index_comes_first_and_needs_uv() {
         let unlocked = |list: &str, host: &[(&str, &str)], uses_uv| {
             let (spec, variables) = (EnvironmentSpec::default(), BuildVariables::from_pairs(host));
             let credentials = IndexCredentials::default();
@@ -373,6 +398,15 @@ mod tests {
         assert_eq!(found.strategy.as_deref(), Some(FIRST_INDEX));
         let error = unlocked(&both, &[], false).expect_err("pip").to_string();
         assert!(error.contains("private index corp."), "{error}");
+
+        let private_default = "--index-url http://ci:pw@corp";
+        let found = unlocked(&format!("{private_default} {public}"), &[], true).expect("uv");
+        assert_eq!(found.extra, ["http://ci:pw@corp"]);
+        assert_eq!(found.default.as_deref(), Some("http://torch"));
+        for closed in ["https://download.pytorch.org/whl/cpu", "http://ci:pw@other"] {
+            let list = format!("{private_default} --extra-index-url {closed}");
+            assert_eq!(unlocked(&list, &[], false).expect("pip"), settings(&[], None, &list));
+        }
 
         assert!(unlocked(&both, &[("UV_INDEX_STRATEGY", BEST_MATCH)], false).is_ok());
         for uses_uv in [false, true] {

@@ -15,6 +15,19 @@ use super::step_runner::StepRunner;
 use super::variables::BuildVariables;
 use super::{EnvironmentError, EnvironmentSpec, PackageIndex};
 
+/// Prints those of its arguments' URLs that do not exist, because uv fails at such a page. PyTorch's
+/// index answers 403 for them. uv reports any other error, and a missing page of `torch` itself.
+const FIND_MISSING_PAGES: &str = "\
+import sys, urllib.request
+print('These packages are not on the index of PyTorch:')
+for url in sys.argv[2:]:
+    try:
+        urllib.request.urlopen(urllib.request.Request(url, headers={'User-Agent': 'pip'}), timeout=30).close()
+    except OSError as error:
+        if getattr(error, 'code', 0) in (403, 404):
+            print(url)
+";
+
 /// Installs the packages of a spec into an existing environment.
 pub(super) struct PackageInstaller<'a> {
     spec: &'a EnvironmentSpec,
@@ -47,8 +60,7 @@ struct InstallCall<'a> {
 impl InstallCall<'_> {
     /// Returns whether every package has a hash, so that no other can take its place.
     fn is_hashed(&self) -> bool {
-        let mut packages = self.requirements.iter().chain(&self.sourced);
-        packages.all(|line| !is_package(line) || line.contains("--hash="))
+        !self.requirements.iter().chain(&self.sourced).any(|line| lacks_hash(line))
     }
 }
 
@@ -196,8 +208,15 @@ for dir in sysconfig.get_config_var('WHEEL_PKG_DIR'), sysconfig.get_path('stdlib
         }
 
         let uses_uv = self.uv.is_some();
-        let settings =
+        let mut settings =
             runner.host.unlocked_settings(self.spec, &self.variables, &self.settings, uses_uv)?;
+        let pages = settings.added_pages(&self.settings);
+        if !pages.is_empty() {
+            let mut probe = Command::new(runner.python());
+            probe.args(["-I", "-c", FIND_MISSING_PAGES]).args(pages);
+            settings
+                .remove_pages(&runner.try_run(&mut probe, &self.variables)?.unwrap_or_default());
+        }
         self.run_installer(runner, &call, &settings)
     }
 
@@ -273,6 +292,11 @@ for dir in sysconfig.get_config_var('WHEEL_PKG_DIR'), sysconfig.get_path('stdlib
             runner.run(command.args(call.flags), &variables, "install -r requirements.txt");
         result.map(drop).map_err(|error| error.with_hint(|_| hint))
     }
+}
+
+/// Returns whether a line of the requirements installs a package that no hash identifies.
+pub(super) fn lacks_hash(line: &str) -> bool {
+    is_package(line) && !line.contains("--hash=")
 }
 
 /// Returns whether a line of the requirements installs something.

@@ -6,6 +6,7 @@ use runyard_requirements::extra_uv_indexes;
 
 use super::credentials::without_logins;
 use super::indexes::IndexSettings;
+use super::install::lacks_hash;
 use super::key::BuildConditions;
 use super::pip_config::{PipConfig, read_config};
 use super::private_indexes::{IndexCredentials, missing_credentials};
@@ -192,9 +193,12 @@ impl BuildHost {
         uses_uv: bool,
     ) -> String {
         let pip = PipConfig::load(variables, self.account());
-        let indexes = IndexSettings::new(spec, variables, &pip, uses_uv);
-        // A refusal is left to the installation, because a lock file is exempt from it.
-        let indexes = self.unlocked_settings(spec, variables, &indexes, uses_uv).unwrap_or(indexes);
+        let mut indexes = IndexSettings::new(spec, variables, &pip, uses_uv);
+        let sourced = spec.uv.iter().flat_map(|uv| &uv.requirements).map(String::as_str);
+        if spec.requirements.lines().chain(sourced).any(lacks_hash) {
+            // A refusal is left to the installation.
+            indexes = self.unlocked_settings(spec, variables, &indexes, uses_uv).unwrap_or(indexes);
+        }
         let files = self.config_texts(spec, variables, uses_uv);
 
         let other_settings =

@@ -217,6 +217,20 @@ fn public_package_replaces_no_private_one_and_a_fork_gets_neither() {
     let spec = list("inhouse\neinops");
     assert_eq!(host.install(&spec, "inhouse einops"), "1.0@private 1.0@main");
 
+    let pytorch = host.index("download.pytorch.org");
+    let with_pytorch = list(format!("--extra-index-url {pytorch}\ninhouse\naccelerate\nrequests"));
+    assert_eq!(
+        host.install(&with_pytorch, "inhouse torch requests"),
+        "1.0@private 2.11.0+cu126@download.pytorch.org 2.32.0@main"
+    );
+    let main = host.index("main");
+    let index = host.index("private").replace("://", "://ci:${TOKEN}@");
+    let as_default = list(format!("-i {index}\n--extra-index-url {main}\ninhouse\neinops"));
+    let values = vec![("TOKEN".into(), PASSWORD.into())];
+    let cache = host.cache().with_secrets(Some(BuildSecrets { project: "a".into(), values }));
+    let built = get(&cache, &as_default).expect("built");
+    assert_eq!(installed(&built, "inhouse einops"), "1.0@private 1.0@main");
+
     let scope = CacheScope { name: "fork".into(), home: host.path("home") };
     let error = get(&host.cache().with_scope(Some(scope)), &spec).expect_err("no credentials");
     assert!(error.contains("no credentials for the package index 127.0.0.1"), "{error}");

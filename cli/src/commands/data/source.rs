@@ -144,10 +144,13 @@ impl DataSource {
             Self::Local { path, exclude } => {
                 // The upload checks the new files alone, and reports a scan that fails.
                 let scan = || scan_user_path_excluding(&path, ScanLimits::default(), &exclude);
-                if !kept.is_empty()
-                    && let Ok(listing) = tokio::task::block_in_place(scan)
-                {
-                    check_version_size(kept, listing.file_sizes().collect())?;
+                if let Ok(listing) = tokio::task::block_in_place(scan) {
+                    if path.is_dir() {
+                        refuse_credentials(&listing, &exclude)?;
+                    }
+                    if !kept.is_empty() {
+                        check_version_size(kept, listing.file_sizes().collect())?;
+                    }
                 }
                 prepare_local(path, exclude)
             }
@@ -183,6 +186,20 @@ impl DataSource {
             }
         }
     }
+}
+
+/// Fails if a file looks like credentials, unless a `!` pattern in `exclude` names such files.
+fn refuse_credentials(listing: &FileListing, exclude: &[String]) -> Result<()> {
+    let taken = exclude.iter().filter_map(|pattern| pattern.strip_prefix('!'));
+    let taken = taken.filter(|pattern| runyard_text::looks_like_credentials(pattern));
+    let taken = Vec::from_iter(taken.map(str::to_owned));
+    let filter = IncludeFilter::new(&taken).map_err(CliError::usage)?;
+    let is_taken = |path: &RelPath| !taken.is_empty() && filter.matches(path.as_str());
+    let Some(found) = listing.listed_credentials(is_taken) else { return Ok(()) };
+    Err(CliError::usage(escape_controls(&format!("the folder has {found}"))).help(
+        "move each away or leave it out with `--exclude FILE`; `--exclude '!FILE'` takes it, for all \
+         of the project's viewers",
+    ))
 }
 
 /// Fails if a version cannot hold the `added` paths and sizes, and the `kept` files at other paths.
@@ -302,11 +319,6 @@ impl PreparedData {
                 placeholders.get_or_init(|| {
                     // Before the upload, which the user can still interrupt.
                     self.unmatched_exclude_warnings(listing).for_each(|line| printer.warn(&line));
-                    if let Some(found) = listing.listed_credentials() {
-                        printer.warn(&escape_controls(&format!(
-                            "warning: the project's viewers can download {found}; --exclude leaves files out"
-                        )));
-                    }
                     self.placeholders_in(listing)
                 });
             })

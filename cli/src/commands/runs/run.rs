@@ -58,6 +58,8 @@ pub(crate) struct Args {
     #[command(flatten)]
     source: RunSourceArgs,
     #[command(flatten)]
+    included: IncludeArgs,
+    #[command(flatten)]
     without_checkout: without_checkout::WithoutCheckoutArgs,
     #[command(flatten)]
     range: days::DayRangeArgs,
@@ -98,7 +100,8 @@ fn parse_idempotency_key(text: &str) -> Result<Ulid, String> {
 }
 
 /// Runs `runyard run`.
-pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
+pub(crate) async fn run(mut args: Args, env: &CommandContext) -> Result<ExitOutcome> {
+    args.source.included = std::mem::take(&mut args.included);
     Box::pin(offer_workstation(env)).await?;
     if let Some(range) = &args.range.days {
         return Box::pin(days::run(&args, range, env)).await;

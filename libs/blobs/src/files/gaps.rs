@@ -96,11 +96,12 @@ impl FileListing {
         ))
     }
 
-    /// Names the listed files that look like credentials. Data is taken whole, so it may have some.
-    pub fn listed_credentials(&self) -> Option<String> {
+    /// Names the listed files that look like credentials, except those that `is_public` accepts.
+    pub fn listed_credentials(&self, is_public: impl Fn(&RelPath) -> bool) -> Option<String> {
         let paths = self.files.iter().map(|file| &file.path);
         let paths = paths.filter(|path| looks_like_credentials(path.as_str()));
-        let paths = Vec::from_iter(paths.filter_map(|path| self.path_in_tree(path).ok()));
+        let paths = paths.filter_map(|path| self.path_in_tree(path).ok());
+        let paths = Vec::from_iter(paths.filter(|path| !is_public(path)));
         (!paths.is_empty())
             .then(|| format!("what looks like credentials: {}", abbreviated_list(&paths)))
     }

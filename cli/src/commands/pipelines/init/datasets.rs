@@ -21,7 +21,7 @@ pub(super) async fn offer(
 ) -> Result<bool> {
     for path in Vec::from_iter(proposed.keys().cloned()) {
         let listing = scan_user_path(&root.join(&path), ScanLimits::default());
-        if let Some(found) = listing.ok().and_then(|it| it.listed_credentials()) {
+        if let Some(found) = listing.ok().and_then(|it| it.listed_credentials(|_| false)) {
             let note =
                 format!("  made no dataset of `{path}`, which has {found}; use secrets instead");
             env.printer.note(&escape_controls(&note));

@@ -2,6 +2,7 @@
 
 mod lost_params;
 
+use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
 use runyard_blobs::RelPath;
@@ -49,26 +50,36 @@ pub(crate) fn snapshot_warnings(
     Ok(warnings)
 }
 
-/// Checks the `file:` inputs at `paths`, and returns the warnings about them.
+/// Checks the `file:` inputs at `paths`.
 ///
 /// # Errors
-/// Returns the cause and the remedy if a stage in `only` would get Git LFS pointers or an empty submodule.
+/// Returns the cause and the remedy if a stage in `only` would get Git LFS pointers or an empty submodule,
+/// or if a folder has credentials that the code snapshot does not publish too.
 pub(super) fn check_inputs(
     file: &PipelineFile,
     only: &[String],
     paths: &BTreeSet<String>,
-) -> Result<Vec<String>, String> {
-    let mut warnings = Vec::new();
+) -> Result<(), String> {
+    let Ok(folder) = fs_err::canonicalize(file.folder()) else { return Ok(()) };
+    let code = LazyCell::new(|| {
+        let listing = scan_code(&folder, ScanLimits::default());
+        let files = listing.map(|listing| listing.files).unwrap_or_default();
+        BTreeSet::from_iter(files.iter().map(|file| folder.join(file.path.as_str())))
+    });
     for path in paths {
-        let Ok(listing) = scan_user_path(&file.folder().join(path), ScanLimits::default()) else {
-            continue;
-        };
+        let input = folder.join(path);
+        let Ok(listing) = scan_user_path(&input, ScanLimits::default()) else { continue };
         let (subject, origin) = (format!("`file:{path}`"), FileOrigin::WorkTree);
         listing.check_input(&subject, origin, input_files(&file.pipeline, only, path))?;
-        if let Some(found) = listing.listed_credentials() {
-            warnings
-                .push(format!("the project's viewers can download {subject}, which has {found}"));
+
+        let is_public = |it: &RelPath| input.is_file() || code.contains(&input.join(it.as_str()));
+        if let Some(found) = listing.listed_credentials(is_public) {
+            return Err(runyard_output::escape_controls(&format!(
+                "{subject} has {found}; move each out of the folder, or upload it for all of the \
+                 project's viewers with `runyard run --include {}/FILE`",
+                path.trim_end_matches('/')
+            )));
         }
     }
-    Ok(warnings)
+    Ok(())
 }

@@ -50,7 +50,8 @@ pub(crate) struct RunSourceArgs {
     /// Pipeline file; `-` reads from stdin [default: runyard.yaml]
     #[arg(short, long, value_name = "FILE", conflicts_with = "command")]
     pub(super) file: Option<PathBuf>,
-    #[command(flatten)]
+    /// Set by the verbs that may write `.runyardignore`, which `plan` may not.
+    #[arg(skip)]
     pub(crate) included: IncludeArgs,
     /// Set a pipeline parameter
     #[arg(short, long = "param", value_name = "KEY=VALUE")]

@@ -122,8 +122,8 @@ async fn build_request_without_files(
     let folder = file.folder();
     let input_paths = file_input_paths(&file.pipeline, &stages_with_inputs);
     let mut warnings = snapshot_warnings(file, &only_stages).map_err(CliError::usage)?;
-    let checked = file_warnings::check_inputs(file, &stages_with_inputs, &input_paths);
-    warnings.extend(checked.map_err(CliError::usage)?);
+    file_warnings::check_inputs(file, &stages_with_inputs, &input_paths)
+        .map_err(CliError::usage)?;
     Box::pin(changed_datasets::check(client, env, progress, file, &stages_with_inputs)).await?;
     let git = match git::state(&folder).await {
         Ok(git) => git,
