@@ -2,6 +2,7 @@
 
 mod absent_nodes;
 mod asymmetric;
+mod closed_by_default;
 mod lossy;
 mod nat_and_proxy;
 mod partition;

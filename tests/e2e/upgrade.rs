@@ -2,7 +2,7 @@
 //! `cluster finalize`.
 
 mod agents;
-mod previous_release;
+pub(crate) mod previous_release;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -30,7 +30,7 @@ fn next_version() -> Option<PathBuf> {
 }
 
 /// Returns the path in an environment variable that `.ci/full long` sets, or reports a skip.
-fn binary_named_by(variable: &str) -> Option<PathBuf> {
+pub(crate) fn binary_named_by(variable: &str) -> Option<PathBuf> {
     let Some(path) = std::env::var_os(variable) else {
         skip(format_args!("{variable} does not name a binary; `.ci/full long` builds it"));
         return None;

@@ -1,6 +1,7 @@
 //! Tests the upgrade guide's steps from the previous release's own binary, while a training runs and a deployment serves.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, Receiver};
@@ -54,14 +55,13 @@ stages:
 "#;
 
 /// A client of one gateway, which sends one request after another and repeats none. It stops when it is dropped.
-struct Traffic {
-    responses: Receiver<std::io::Result<(u16, String)>>,
+pub(crate) struct Traffic {
+    responses: Receiver<io::Result<(u16, String)>>,
     bodies: BTreeSet<String>,
 }
 
 impl Traffic {
-    fn start(gateway: SocketAddr) -> Self {
-        let request = move || http_request(gateway, "/shop/started");
+    pub(crate) fn start(request: impl Fn() -> io::Result<(u16, String)> + Send + 'static) -> Self {
         wait_for("the gateway to serve", OVER, || match request() {
             Ok((200, _)) => Ok(()),
             other => Err(format!("{other:?}")),
@@ -78,7 +78,7 @@ impl Traffic {
 
     /// Checks every response so far, and some further ones.
     #[track_caller]
-    fn assert_served(&mut self, step: &str) {
+    pub(crate) fn assert_served(&mut self, step: &str) {
         let mut responses: Vec<_> = self.responses.try_iter().collect();
         for _ in 0..20 {
             responses.push(self.responses.recv_timeout(scaled_timeout(OVER)).expect("a response"));
@@ -115,7 +115,7 @@ fn pipeline_folder(cluster: &HaCluster, name: &str, pipeline: &str) -> PathBuf {
     folder
 }
 
-fn json(cluster: &HaCluster, arguments: &[&str]) -> Value {
+pub(crate) fn json(cluster: &HaCluster, arguments: &[&str]) -> Value {
     cluster.cli(cluster.root(), &[arguments, &["-o", "json"]].concat()).exits(0).json()
 }
 
@@ -125,7 +125,7 @@ fn tasks(run: &Value) -> &[Value] {
 
 /// Waits until this many of the coordinators and the agents report the current version.
 #[track_caller]
-fn wait_upgraded(cluster: &HaCluster, count: usize) {
+pub(crate) fn wait_upgraded(cluster: &HaCluster, count: usize) {
     wait_for(&format!("{count} upgraded daemons"), OVER, || {
         let lists = [json(cluster, &["cluster", "status"]), json(cluster, &["nodes", "ls"])];
         let daemons = lists.iter().flat_map(|list| list["items"].as_array().expect("items"));
@@ -192,7 +192,8 @@ fn f20_rolling_upgrade_from_previous_release_loses_no_work_and_no_request() {
 
     let training = start_training(&cluster);
     deploy(&cluster);
-    let mut clients = gateways.map(Traffic::start);
+    let mut clients =
+        gateways.map(|gateway| Traffic::start(move || http_request(gateway, "/shop/started")));
     let mut assert_served = |step: &str| {
         for client in &mut clients {
             client.assert_served(step);

@@ -42,7 +42,7 @@ pub use fleet::{FakeFleet, first_not_ready_times};
 pub use ha_cluster::{CliRunner, HaCluster, HaClusterOptions};
 pub use host_lock::{ExclusiveHost, exclusive_host};
 pub use hosts::with_hosts;
-pub use http::{http_get, http_request};
+pub use http::{http_get, http_post, http_request};
 pub use network::{LinkConditions, TestNetwork, with_network};
 pub use ports::{free_address, reserve_address};
 pub use power::PowerCutDisk;
