@@ -68,7 +68,7 @@ fn start_cluster(network: TestNetwork, previous: &Path) -> HaCluster {
     cluster
 }
 
-/// Gives each deployment a new revision, and returns the address of the replica of `shop`.
+/// Gives each deployment a new revision, and returns the port of `shop`'s replica at its host's address.
 fn release(cluster: &HaCluster, mode: &str, deployments: &[&str]) -> SocketAddr {
     let stages: String = deployments.iter().map(|name| STAGE.replace("NAME", name)).collect();
     let folder = repository(cluster, "shop", &format!("{HEADER}{stages}"));
@@ -79,7 +79,9 @@ fn release(cluster: &HaCluster, mode: &str, deployments: &[&str]) -> SocketAddr 
     let serving = revisions.find(|it| it["state"] == "serving").expect("a serving revision");
     let replica = &serving["replicas"][0];
     assert_eq!(replica["node"], REPLICAS, "{shown}");
-    replica["address"].as_str().and_then(|address| address.parse().ok()).expect("an address")
+    let address: SocketAddr =
+        replica["address"].as_str().expect("text").parse().expect("an address");
+    SocketAddr::new(cluster.network().address(REPLICAS), address.port())
 }
 
 fn upgrade(cluster: &mut HaCluster) {
