@@ -515,6 +515,9 @@ pub struct DesiredSet {
     /// the images of live revisions and rollback targets, which stay if the node has them
     #[prost(string, repeated, tag = "6")]
     pub kept_images: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// the digests of the keys of the gateways that may use this node's relays
+    #[prost(string, repeated, tag = "1031")]
+    pub relay_clients: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DesiredWorker {
@@ -715,6 +718,9 @@ pub struct WorkerSpec {
     /// the user who started the run by hand and answers for its code; empty: a trigger started it, or the code is from another run or a pull request
     #[prost(string, tag = "900")]
     pub started_by: ::prost::alloc::string::String,
+    /// an ad hoc command, whose Hugging Face models are reported
+    #[prost(bool, tag = "1090")]
+    pub is_ad_hoc: bool,
     /// exit status 0 is a success also after the worker was asked to stop for its timeout
     #[prost(bool, tag = "1040")]
     pub allows_timeout: bool,
@@ -913,6 +919,9 @@ pub struct Checkpoints {
     /// the step was saved with another number of nodes or GPUs, so the worker restores all shards
     #[prost(bool, tag = "411")]
     pub is_resized: bool,
+    /// the time of the newest checkpoint that waits for this worker's part; 0 if none does
+    #[prost(uint64, tag = "1021")]
+    pub outputs_due_ms: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Python {
@@ -1025,6 +1034,10 @@ pub struct Serve {
     pub port: u32,
     #[prost(bool, tag = "490")]
     pub publishes: bool,
+    #[prost(bool, tag = "1031")]
+    pub listens_on_loopback: bool,
+    #[prost(bool, tag = "1032")]
+    pub has_relay: bool,
 }
 /// A gateway's routing configuration for one deployment.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1072,6 +1085,12 @@ pub struct Route {
     /// the names of the serving revision's `model://` inputs
     #[prost(string, repeated, tag = "910")]
     pub adapters: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// `requires_key` does not apply at a gateway that only its own host can reach
+    #[prost(bool, tag = "1031")]
+    pub open_on_loopback: bool,
+    /// at a gateway that other hosts can reach, even without `requires_key`
+    #[prost(bool, tag = "1032")]
+    pub labels_require_key: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RequestBatch {
@@ -1175,15 +1194,28 @@ pub struct RouteRevision {
     /// the model version that it serves, for captured records; may be empty
     #[prost(string, tag = "200")]
     pub model: ::prost::alloc::string::String,
+    /// it fails if a replica that was told to listen on loopback listens on all addresses
+    #[prost(bool, tag = "1031")]
+    pub requires_loopback: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RouteReplica {
     #[prost(string, tag = "1")]
     pub task: ::prost::alloc::string::String,
+    /// identifies it; also where to connect, unless a field below says otherwise
     #[prost(string, tag = "2")]
     pub address: ::prost::alloc::string::String,
     #[prost(uint32, tag = "3")]
     pub attempt: u32,
+    /// it listens on this port of the gateway's own loopback address
+    #[prost(uint32, tag = "1031")]
+    pub loopback_port: u32,
+    /// the `HOST:PORT` of its relay
+    #[prost(string, tag = "1032")]
+    pub relay_address: ::prost::alloc::string::String,
+    /// the digest of the key that the relay must have
+    #[prost(string, tag = "1033")]
+    pub relay_key: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Report {
@@ -1372,6 +1404,9 @@ pub struct CheckpointStatus {
     /// in a gang: the shortest recent time between two saves under one name; 0 if unknown
     #[prost(uint64, tag = "3")]
     pub interval_ms: u64,
+    /// set by a worker that has outputs but writes no checkpoint: its part of the checkpoints up to `saved_ms`
+    #[prost(message, optional, tag = "1021")]
+    pub outputs: ::core::option::Option<SavedCheckpoint>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SavedCheckpoint {
@@ -1620,6 +1655,11 @@ pub struct KeepPlan {
     /// the attempt's outputs include a model
     #[prost(bool, tag = "1020")]
     pub has_model: bool,
+    /// a further limit for undeclared files, if it has a name
+    #[prost(uint64, tag = "1021")]
+    pub undeclared_bytes_max: u64,
+    #[prost(string, tag = "1022")]
+    pub undeclared_limit_name: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct KeepFilesRequest {

@@ -1658,6 +1658,9 @@ pub struct DeploymentEndpoint {
     pub addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(bool, tag = "3")]
     pub requires_key: bool,
+    /// it requires a key, but none exists
+    #[prost(bool, tag = "1021")]
+    pub lacks_key: bool,
 }
 /// Files of a task that can be downloaded, but that no later stage, gate or cache uses.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -10036,8 +10039,12 @@ pub struct Deployment {
     /// host names that select it at a gateway
     #[prost(string, repeated, tag = "11")]
     pub hosts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// at least one gateway refuses requests without a key
     #[prost(bool, tag = "12")]
     pub requires_key: bool,
+    /// says whether requests need an API key; empty if there is nothing to know
+    #[prost(string, tag = "1021")]
+    pub key_requirement: ::prost::alloc::string::String,
     /// absent unless following the alias needs an approval
     #[prost(message, optional, tag = "13")]
     pub waiting_release: ::core::option::Option<WaitingRelease>,
@@ -10811,6 +10818,9 @@ pub struct ApiKeys {
     /// without a `deployment`: the project's that take requests without a key
     #[prost(string, repeated, tag = "911")]
     pub open_deployments: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// its deploy stage has `public: true`, so only labels need a key
+    #[prost(bool, tag = "1021")]
+    pub is_public: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ApiKey {

@@ -11,6 +11,9 @@ const PATHS_MAX: usize = 500;
 const PATHS_BYTES_MAX: usize = 48 << 10;
 /// A folder with a longer path is never listed, which bounds the recursion.
 const FOLDER_BYTES_MAX: usize = 1024;
+/// More folded subfolders than this are the classes or shards of one dataset, which then counts as a
+/// whole. Watching the others would only slow their reader.
+const FOLDED_SUBFOLDERS_MAX: usize = 4;
 
 /// The reads of all attempts and workers of a task.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -77,14 +80,14 @@ impl OpenedFiles {
     /// if the root alone has more entries.
     pub fn folded(&self, limit: usize) -> Option<Self> {
         let paths: Vec<&str> = self.0.iter().map(String::as_str).collect();
-        let mut listed = BTreeSet::new();
-        list_folder(&paths, 0, limit, &mut listed).then_some(Self(listed))
+        let mut listed = Vec::new();
+        list_folder(&paths, 0, limit, &mut listed).then(|| Self(listed.into_iter().collect()))
     }
 }
 
 /// Adds the sorted `paths` of one folder, which is their first `start` bytes, to `listed`. Subfolders
 /// are folded so that `listed` stays within `limit`. Returns `false`, and adds none, if that is not enough.
-fn list_folder(paths: &[&str], start: usize, limit: usize, listed: &mut BTreeSet<String>) -> bool {
+fn list_folder(paths: &[&str], start: usize, limit: usize, listed: &mut Vec<String>) -> bool {
     let entry_end = |path: &str| path[start..].find('/').map_or(path.len(), |at| start + at + 1);
     let mut entries: Vec<&[&str]> =
         paths.chunk_by(|a, b| a[..entry_end(a)] == b[..entry_end(b)]).collect();
@@ -94,13 +97,20 @@ fn list_folder(paths: &[&str], start: usize, limit: usize, listed: &mut BTreeSet
 
     // The smallest entries come first, and each leaves one place for every later one.
     entries.sort_by_key(|paths| std::cmp::Reverse(paths.len()));
+    let (listed_before, mut folded) = (listed.len(), 0);
     while let Some(paths @ &[first, ..]) = entries.pop() {
         let entry = &first[..entry_end(first)];
         if entry == first || !list_folder(paths, entry.len(), limit - entries.len(), listed) {
-            listed.insert(entry.to_owned());
+            listed.push(entry.to_owned());
+            folded += usize::from(entry != first);
         }
     }
-    true
+
+    let is_listed = start == 0 || folded <= FOLDED_SUBFOLDERS_MAX;
+    if !is_listed {
+        listed.truncate(listed_before);
+    }
+    is_listed
 }
 
 #[cfg(test)]
@@ -119,6 +129,10 @@ mod tests {
         assert_eq!(opened.folded(4), Some(files("a.py data/ src/b src/c")));
         assert_eq!(opened.folded(2), None);
         assert_eq!(files("a a/ a/b a0").folded(9), Some(files("a a/ a0")));
+
+        let images = (0..100).map(|number| format!("data/train/{}/{number}", number % 10));
+        let classes = OpenedFiles(images.chain(["data/test/1".into()]).collect());
+        assert_eq!(classes.folded(40), Some(files("data/test/1 data/train/")));
     }
 
     #[test]
