@@ -6,7 +6,7 @@
 
 use super::credentials::{percent_encoded, without_logins};
 use super::pip_config::PipConfig;
-use super::private_indexes::{IndexCredentials, host_of, lacks_credentials, missing_credentials};
+use super::private_indexes::{IndexCredentials, host_of, lacks_credentials};
 use super::variables::BuildVariables;
 use super::{EnvironmentError, EnvironmentSpec, PackageIndex};
 use crate::workspace::variable_name;

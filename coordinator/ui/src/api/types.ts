@@ -213,6 +213,7 @@ export interface ApiKeys {
   gateways_keeping_keys: string[];
   project_keys: ApiKey[];
   open_deployments: string[];
+  is_public: boolean;
 }
 
 export interface ApiKeysRequest {
@@ -655,6 +656,7 @@ export interface Deployment {
   protocol: string;
   hosts: string[];
   requires_key: boolean;
+  key_requirement: string;
   waiting_release?: WaitingRelease;
   warnings: string[];
   rolling_back_from: number;
@@ -678,6 +680,7 @@ export interface DeploymentEndpoint {
   deployment: string;
   addresses: string[];
   requires_key: boolean;
+  lacks_key: boolean;
 }
 
 export interface DeploymentTraffic {
