@@ -135,7 +135,7 @@ fn host_data_becomes_a_mount_and_ignored_data_a_dataset() {
 
     // The edit counts although a teammate has added a version since.
     write_files(&code, &[("data/more", "2"), ("data/.dvc/config", "is in no version")]);
-    write_files(home, &[("theirs/scale", "3")]);
+    write_files(home, &[("theirs/scale", "01")]);
     user.cli(&["datasets", "add", "toy-data", "../theirs"]).exits(0);
     is_refused();
     let rules = fs_err::read_to_string(code.join(".runyardignore")).expect("is written");

@@ -21,6 +21,9 @@ pub fn looks_like_credentials(path: &str) -> bool {
 
     let visible = name.trim_start_matches('.');
     let (stem, ending) = visible.rsplit_once('.').unwrap_or((visible, ""));
+    // A browser numbers a second download, and Google appends the client's ID.
+    let stem = stem.split_once(" (").map_or(stem, |(stem, _)| stem);
+    let stem = if stem.starts_with("client_secret_") { "client_secret" } else { stem };
     name.rsplit_once('.').is_some_and(|(_, ending)| ENDINGS.contains(&ending))
         || TEXT_ENDINGS.contains(&ending)
             && (NAMES.split(' ').any(|known| stem == known)
@@ -38,6 +41,11 @@ mod tests {
         for path in credentials.split(' ') {
             assert!(looks_like_credentials(path), "{path}");
         }
+        assert!(
+            ["kaggle (1).json", "client_secret_12-ab.json"]
+                .iter()
+                .all(|it| looks_like_credentials(it))
+        );
         let others = "tokenizer.json tokens.txt special_tokens_map.json id_to_token.json token.pkl \
                       Flickr8k.token.txt token/vocab.txt token/ secrets.py .env.example env key \
                       id_rsa.pub keys.json";

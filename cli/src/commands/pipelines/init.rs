@@ -115,7 +115,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         if let Some(ignore) = &generated.ignore_text {
             let path = root.join(runyard_init::IGNORE_FILE_NAME);
             files::write_file_atomically(&path, ignore, 0o644)?;
-            env.printer.note(&format!("✓ wrote {}", relative_path(&path)));
+            env.printer.note(&format!("  wrote {}", relative_path(&path)));
         }
         args.included.apply(env, &root)?;
         if let Some((name, text)) = &generated.environment_file {

@@ -69,7 +69,7 @@ pub(super) fn renewal_hint(state: &State) -> &'static str {
     if state.sso.is_some() {
         "log in again with `runyard login`, or get a new token from an admin"
     } else {
-        "get a new one from an admin"
+        "get a new one from an admin, or in a browser log in again"
     }
 }
 

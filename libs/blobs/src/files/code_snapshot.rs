@@ -325,7 +325,9 @@ mod tests {
         for name in [".env", ".envrc", "token", "data/a.key", "data/kaggle.json"] {
             write(dir.path(), &[(name, "")]);
         }
-        assert_eq!(withheld(), [".env", "data/kaggle.json"]);
+        let key = format!("-----BEGIN PRIVATE KEY-----{}", " ".repeat(2300));
+        write(dir.path(), &[("shop-4f3a.json", &key)]);
+        assert_eq!(withheld(), [".env", "data/kaggle.json", "shop-4f3a.json"]);
         assert_eq!(code(dir.path()), [".runyardignore", "ca.pem", "data/a.key", "token"]);
         let commit = scan_checkout(dir.path(), ScanLimits::default()).expect("lists");
         assert!(commit.withheld_credentials.is_empty());

@@ -92,7 +92,7 @@ impl FileListing {
             "the code snapshot leaves out what looks like credentials: {}; pass values as secrets \
              (`runyard secrets set NAME`), upload a file for all of the project's viewers with \
              `--include {first}`, or list it in .runyardignore if no stage needs it",
-            abbreviated_list(&self.withheld_credentials)
+            first_paths(&self.withheld_credentials, 30)
         ))
     }
 
@@ -160,8 +160,11 @@ fn is_submodule(dir: &Path) -> bool {
 }
 
 fn abbreviated_list(paths: &[RelPath]) -> String {
-    let shown: Vec<String> =
-        paths.iter().take(PATHS_SHOWN).map(|path| format!("`{path}`")).collect();
+    first_paths(paths, PATHS_SHOWN)
+}
+
+fn first_paths(paths: &[RelPath], count: usize) -> String {
+    let shown: Vec<String> = paths.iter().take(count).map(|path| format!("`{path}`")).collect();
     match paths.len() - shown.len() {
         0 => shown.join(", "),
         omitted => format!("{} and {omitted} more", shown.join(", ")),

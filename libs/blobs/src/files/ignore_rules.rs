@@ -112,16 +112,19 @@ impl IgnoreRules {
     }
 
     /// Returns whether the file at `path` is untracked, looks like credentials, and is not named by
-    /// a `.runyardignore`. A `!` pattern names it only if the pattern looks like credentials too,
-    /// so `!*.pem` does and `!/data/**` does not.
+    /// a `.runyardignore`. A `!` pattern with `*` names it only if the pattern looks like
+    /// credentials too, so `!*.pem` does and `!/data/**` does not.
     pub(super) fn withholds_as_credentials(&self, path: &Path) -> bool {
         let is_named = || {
             let mut matches = self.runyard_files.iter().rev().map(|file| file.matched(path, false));
             matches.find_map(|matched| matched.inner().copied()).is_some_and(|glob| {
-                glob.original().strip_prefix('!').is_none_or(looks_like_credentials)
+                let included = glob.original().strip_prefix('!');
+                included.is_none_or(|it| !it.contains('*') || looks_like_credentials(it))
             })
         };
-        looks_like_credentials(&path.to_string_lossy()) && !self.is_tracked(path) && !is_named()
+        !self.is_tracked(path)
+            && (looks_like_credentials(&path.to_string_lossy()) || is_service_account_key(path))
+            && !is_named()
     }
 
     /// Returns whether an empty directory at `path` stands for a submodule. A commit has no other
@@ -194,6 +197,13 @@ fn is_finder_file(path: &Path) -> bool {
 
 fn is_repository(dir: &Path) -> bool {
     dir.join(".git").exists()
+}
+
+/// Recognizes a Google Cloud key, which is named after its project. The size spares most reads.
+fn is_service_account_key(path: &Path) -> bool {
+    path.extension().is_some_and(|it| it == "json")
+        && path.metadata().is_ok_and(|file| (2_000..3_000).contains(&file.len()))
+        && fs_err::read_to_string(path).is_ok_and(|text| text.contains("BEGIN PRIVATE KEY"))
 }
 
 /// Returns whether the innermost file with a matching pattern ignores `path`.

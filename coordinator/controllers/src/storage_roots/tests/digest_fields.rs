@@ -45,6 +45,7 @@ const ROOTS: &[&str] = &[
 /// The fields that keep nothing, with the reason.
 const NOT_ROOTS: &[(&str, &str)] = &[
     ("ApiKey.hash", "the hash of a secret"),
+    ("BrowserSession.hash", "the hash of a secret"),
     ("ComparedChampion.candidate", "it only identifies a model"),
     ("ComparedChampion.champion", "it only identifies a model"),
     ("GateOutcome.champion", "a model version has it"),
