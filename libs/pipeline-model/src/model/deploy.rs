@@ -151,8 +151,18 @@ pub struct Autoscale {
     pub max: u32,
     /// The number of concurrent requests that one replica should have.
     pub target_concurrency: u32,
-    /// How long the load must stay lower before replicas are stopped.
+    /// How long the load must stay lower before replicas are stopped, or [`Autoscale::NEVER`].
     pub scale_down_after: DurationMs,
+}
+
+impl Autoscale {
+    /// The value of `scale-down-after: never`.
+    pub const NEVER: DurationMs = DurationMs(u64::MAX);
+
+    /// Returns whether idle replicas stay until other work needs their resources.
+    pub fn stays_loaded(&self) -> bool {
+        self.scale_down_after == Self::NEVER
+    }
 }
 
 /// A readiness check that the replica's agent performs.

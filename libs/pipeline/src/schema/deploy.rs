@@ -9,6 +9,7 @@ schema_alternatives! {
     enum ReadyOr { Path(String), Ready(Ready), }
     enum PublishOr { Command(String), Publish(Publish), }
     enum ReplicasOr { Count(u32), Range(Replicas), }
+    enum DurationOrNever { After(Duration), Never(Never), }
     enum Arguments { One(String), Many(Vec<Scalar>), }
     enum StepOr { Weight(String), Step(RolloutStep), }
     enum Steps { One(StepOr), Many(Vec<StepOr>), }
@@ -27,6 +28,7 @@ schema_keywords! {
     enum ServerProtocol { Http, Grpc, }
     enum Strategy { Canary, BlueGreen, Shadow, }
     enum ReadyStatus { Any, }
+    enum Never { Never, }
     enum OnAlarm { Notify, Rollback, Run, }
 }
 
@@ -167,8 +169,10 @@ schema_maps! {
         /// The number of concurrent requests that one replica should have. At most the gateway's
         /// `max-concurrency`.
         target_concurrency: u32,
-        /// How long the load must stay lower before replicas are stopped. Default: 5m.
-        scale_down_after: Option<Duration>,
+        /// How long the load must stay lower before replicas are stopped. With `never`, they stay
+        /// loaded until other work needs their GPUs, and a request takes a GPU back only from a task
+        /// that has saved a checkpoint. Default: 5m.
+        scale_down_after: Option<DurationOrNever>,
     }
     struct Rollout {
         /// `canary` follows `steps`. `blue-green` holds the new revision without traffic, then moves

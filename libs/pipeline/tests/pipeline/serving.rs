@@ -167,6 +167,19 @@ fn autoscaled_revision_starts_with_at_least_one_replica() {
 }
 
 #[test]
+fn replicas_that_never_scale_down_stay_loaded() {
+    let keys = |after| {
+        format!("replicas: {{ min: 0, max: 1, target-concurrency: 8, scale-down-after: {after} }}")
+    };
+    for (after, stays_loaded) in [("never", true), ("30d", false)] {
+        let parsed = parsed_deploy(&deploy(&keys(after)));
+        let found = parsed.options.autoscale.map(|rule| rule.stays_loaded());
+        assert_eq!((parsed.replicas, found), (1, Some(stays_loaded)));
+    }
+    assert!(only(&deploy(&keys("always"))).contains("`scale-down-after`"));
+}
+
+#[test]
 fn ready_selects_one_check() {
     for (keys, check) in [
         ("protocol: none", None),

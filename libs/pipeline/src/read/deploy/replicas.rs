@@ -45,8 +45,10 @@ pub(super) fn read_replicas(
     let target = fields
         .require(cx, "target-concurrency")
         .and_then(|node| read_target_concurrency(cx, node, traffic));
-    let scale_down_after =
-        read_duration(cx, fields, "scale-down-after").unwrap_or(SCALE_DOWN_AFTER_DEFAULT);
+    let scale_down_after = match fields.get("scale-down-after").map(|node| &node.value) {
+        Some(YamlValue::Text(text)) if text == "never" => Autoscale::NEVER,
+        _ => read_duration(cx, fields, "scale-down-after").unwrap_or(SCALE_DOWN_AFTER_DEFAULT),
+    };
 
     if min == 0 && traffic.max_queue == Some(0) {
         let message = "with `min: 0`, requests must wait for a replica, but `max-queue` is 0";
