@@ -1,8 +1,9 @@
 //! Tests the way from an ad hoc command in the active environment to a pipeline.
 
 use std::process::Command;
+use std::time::Duration;
 
-use runyard_harness::{CliOutput, Cluster, ProcessSweeper, UserHome, write_files};
+use runyard_harness::{CliOutput, Cluster, ProcessSweeper, UserHome, wait_for, write_files};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const TRAIN: &str = r#"
@@ -30,6 +31,15 @@ class Handler(http.server.BaseHTTPRequestHandler):
         self.wfile.write(json.dumps({"large": row["x"] * scale >= limit}).encode())
 http.server.HTTPServer((os.environ["HOST"], int(os.environ["PORT"])), Handler).serve_forever()
 "#;
+
+/// Returns the answer of the deployment `toy` about `x`. Panics if the request fails.
+fn predict(gateway: &str, x: u32) -> String {
+    let ask = "import sys, urllib.request as u; opener = u.build_opener(u.ProxyHandler({})); \
+               print(opener.open(sys.argv[1], sys.argv[2].encode()).read().decode())";
+    let (url, body) = (format!("http://{gateway}/toy/predict"), format!(r#"{{"x": {x}}}"#));
+    let answer = Command::new("python3").args(["-c", ask, &url, &body]).output();
+    CliOutput::new(url, answer.expect("python3 starts")).exits(0).stdout.trim().to_owned()
+}
 
 #[test]
 fn three_commands_give_a_judged_deployment() {
@@ -62,11 +72,7 @@ fn three_commands_give_a_judged_deployment() {
     assert!(!run.stderr.contains("warning"), "{run}");
 
     let gateway = dev.told("gateway").split('/').nth(2).expect("an address");
-    let ask = "import sys, urllib.request as u; opener = u.build_opener(u.ProxyHandler({})); \
-               print(opener.open(sys.argv[1], b'{\"x\": 30}').read().decode())";
-    let url = format!("http://{gateway}/toy/predict");
-    let answer = Command::new("python3").args(["-c", ask, &url]).output().expect("python3 starts");
-    assert_eq!(CliOutput::new(url, answer).exits(0).stdout.trim(), r#"{"large": true}"#);
+    assert_eq!(predict(gateway, 30), r#"{"large": true}"#);
 
     // The server has not opened the test, so a corrected label makes no revision.
     write_files(&code, &[("test.csv", &test_data.replace("\n24,0\n", "\n24,1\n"))]);
@@ -90,6 +96,48 @@ fn three_commands_give_a_judged_deployment() {
     let run = user.cli(&["run", "--stage", "train", "-o", "json"]).exits(0).json();
     let files = run["stages"][0]["tasks"][0]["outputs"][0]["files"].to_string();
     assert_eq!(files.trim_matches('"'), "3", "{run}");
+}
+
+#[test]
+fn one_gpu_serves_two_releases_and_a_rollback_without_an_edit() {
+    const NEEDS_GPU: &str = "import os; assert os.environ['CUDA_VISIBLE_DEVICES'], 'no GPU'\n";
+    let dir = tempfile::tempdir().expect("a directory");
+    let (home, code) = (dir.path(), dir.path().join("toy"));
+    let _sweeper = ProcessSweeper::of(home);
+    let learn = |limit: &str| {
+        let script = format!("{NEEDS_GPU}{}", TRAIN_IN_ROOT.replace("25", limit));
+        write_files(&code, &[("train.py", &script)]);
+    };
+    let rows = String::from_iter((0..400).map(|x| format!("{x},{}\n", u8::from(x >= 200))));
+    write_files(&code, &[("serve.py", &format!("{NEEDS_GPU}{SERVE}"))]);
+    write_files(&code, &[("test.csv", &format!("x,large\n{rows}"))]);
+    write_files(&code, &[(".runyardignore", "/.config/")]);
+    let user = UserHome::new(BINARY, &code, home.join("cache"));
+    let dev = user.dev(&["--agents", "1", "--gpus", "1"]);
+    let gateway = dev.told("gateway").split('/').nth(2).expect("an address");
+
+    learn("180");
+    user.cli(&["run", "--gpus", "1", "--", "python3", "train.py"]).exits(0);
+    let init = ["init", "--from-run=toy-1", "--serve=python3 serve.py", "--test-data=test.csv"];
+    let scoring = ["--label=large", "--metric=accuracy", "--bound=0.8", "--margin=2pt"];
+    let init = user.cli(&[&init[..], &scoring].concat()).exits(0);
+    assert!(init.stderr.contains("`checkpoint:`") && init.stderr.contains("`gpu: 0.5`"), "{init}");
+    let script = fs_err::read_to_string(code.join("runyard_eval.py")).expect("is written");
+    let answer = "return post_json('/predict', example)['large']  #";
+    write_files(&code, &[("runyard_eval.py", &script.replace("raise SystemExit", answer))]);
+    user.cli(&["run"]).exits(0);
+    assert_eq!(predict(gateway, 190), r#"{"large": true}"#);
+
+    // The training, the evaluation and the new revision each need the live server's GPU.
+    learn("200");
+    user.cli(&["run"]).exits(0);
+    assert_eq!(predict(gateway, 190), r#"{"large": false}"#);
+
+    user.cli(&["rollback", "toy"]).exits(0);
+    wait_for("the first model to answer again", Duration::from_secs(120), || {
+        let answer = predict(gateway, 190);
+        if answer == r#"{"large": true}"# { Ok(()) } else { Err(answer) }
+    });
 }
 
 #[test]

@@ -59,6 +59,8 @@ pub struct ReleaseOptions {
     pub holdout_data: Option<TestData>,
     /// The server's shell code. Without it, the deployment is a comment.
     pub serve: Option<String>,
+    /// Whether the server gets no GPU even if the training had one.
+    pub serves_on_cpu: bool,
     pub scoring: Scoring,
     /// The name of the dataset that has each path of the data outside git.
     pub datasets: BTreeMap<String, String>,

@@ -141,12 +141,9 @@ fn server_job(
     report_project_scripts(python, &mut job).map_err(InitError::unusable_command)?;
     job.secrets.retain(|name| !training_secrets.contains(name));
 
-    if release::trains_on_gpu(run) {
-        job.notes.push(
-            "the server gets no GPU, so that one stays free for training: load the model on the CPU, \
-             as with `map_location=\"cpu\"`, or set `resources:` in the stage `serve`"
-                .into(),
-        );
+    if server::gpu_like_training(run).is_some() {
+        let note = if options.serves_on_cpu { server::CPU_NOTE } else { server::GPU_NOTE };
+        job.notes.push(note.into());
     }
     Ok(job)
 }

@@ -10,6 +10,7 @@ use super::super::yaml::{self, comment_out};
 use super::inputs::hub_models;
 use super::outputs::DeclaredOutputs;
 use super::paths::file_name;
+use super::server::gpu_like_training;
 use super::test_data::{TestParts, TestStages, examples_block};
 use super::{EXAMPLE_TEST_DATA, TRAIN_STAGE, flow};
 use crate::gap::PipelineGap;
@@ -21,6 +22,9 @@ pub(super) const SERVE_STAGE: &str = "serve";
 /// A wider pattern would also match source code and data, because `*` matches `/`.
 const README_PATTERN: &str = "**/{README,readme}.{md,rst,txt}";
 const EXAMPLE_SERVER: &str = "uvicorn app:app --host $HOST --port $PORT";
+/// Lets a server with a GPU take turns with the training, also on a host with only one.
+const YIELDING_REPLICAS: &str = "      # Stays loaded until other work needs its GPU. Requests then wait.\n      \
+    replicas: { min: 0, max: 1, target-concurrency: 8, scale-down-after: never }\n";
 
 /// What the stages after the training are made from.
 pub(super) struct ReleaseStages<'a> {
@@ -195,15 +199,18 @@ impl ReleaseStages<'_> {
         if !self.server.secrets.is_empty() {
             text += &format!("    secrets: {}\n", yaml::list(&self.server.secrets));
         }
-        if trains_on_gpu(self.run) {
-            text += "    # The server has no GPU. A replica would hold its own, so training and `eval` would need another.\n";
-            text += "    # resources: { gpu: 1 }\n";
+        let mut replicas = "";
+        if !self.options.serves_on_cpu
+            && let Some(gpu) = gpu_like_training(self.run)
+        {
+            text += &format!("    resources: {{ gpu: {} }}\n", flow(&gpu));
+            replicas = YIELDING_REPLICAS;
         }
 
         let command = if self.options.serve.is_some() { &self.server.run } else { EXAMPLE_SERVER };
         text + &format!(
             "    deploy:\n      name: {}\n      model: {}\n      run: {}\n      \
-             ready: {{ status: any }}    # or the path of a health check, such as /health\n",
+             ready: {{ status: any }}    # or the path of a health check, such as /health\n{replicas}",
             yaml::string(self.name),
             self.alias(),
             yaml::script(&(self.import_line() + command), 8)
@@ -235,9 +242,4 @@ impl ReleaseStages<'_> {
         let command = self.run.submission.stage.get("run").and_then(Value::as_str);
         self.run.submission.python.is_none() && command.is_some_and(|it| it.contains("uv run "))
     }
-}
-
-pub(super) fn trains_on_gpu(run: &ObservedRun) -> bool {
-    let gpus = run.submission.stage.get("resources").and_then(|resources| resources.get("gpu"));
-    gpus.is_some_and(|gpus| gpus.as_u64() != Some(0))
 }

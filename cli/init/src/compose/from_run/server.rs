@@ -1,10 +1,12 @@
-//! Checks the command of `--serve` against what is known of the run's environment.
+//! Derives the server's GPU from the run, and checks the command of `--serve` against the run's environment.
 
 use std::path::Path;
 
+use serde_json::{Value, json};
+
 use crate::error::InitError;
 use crate::job::{Job, credentials};
-use crate::observed::ObservedPython;
+use crate::observed::{ObservedPython, ObservedRun};
 use crate::shell;
 
 /// Servers whose program and module have the name of their package, up to a `-`.
@@ -26,6 +28,24 @@ const SHELL_WORDS: [&str; 18] = [
     "else", "fi", "for", "while", "do", "done",
 ];
 const SYSTEM_DIRS: [&str; 3] = ["/bin", "/usr/bin", "/usr/local/bin"];
+
+pub(super) const GPU_NOTE: &str = "the server gets a GPU, and gives it up when a training or an \
+    evaluation needs it. Requests then wait, for up to 5 minutes, unless the training has `checkpoint:` \
+    and has saved one. To run both at once, set `gpu: 0.5` in `train` and `serve`, or pass --serve-on-cpu";
+pub(super) const CPU_NOTE: &str =
+    "the server gets no GPU: load the model on the CPU, as with `map_location=\"cpu\"`";
+
+/// Returns the `gpu:` for one GPU of the kind that the training had, or for the same share of one.
+pub(super) fn gpu_like_training(run: &ObservedRun) -> Option<Value> {
+    let gpu = run.submission.stage.get("resources")?.get("gpu")?;
+    let Some(text) = gpu.as_str() else { return Some(json!(1)) };
+    let is_several = |amount: &str| amount.trim().parse::<f64>().is_ok_and(|count| count > 1.0);
+    Some(match text.split_once(':') {
+        Some((kind, amount)) if is_several(amount) => json!(format!("{kind}:1")),
+        None if is_several(text) => json!(1),
+        _ => gpu.clone(),
+    })
+}
 
 /// Sets `job.run` to the server's command, without its credentials.
 ///

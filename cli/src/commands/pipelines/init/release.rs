@@ -27,6 +27,9 @@ pub(super) struct ReleaseArgs {
     /// Judge the model through this server, and deploy it. Use single quotes, and listen on $HOST and $PORT
     #[arg(long, value_name = "COMMAND", requires = "from_run", conflicts_with_all = ["command", "from_wandb"], group = "judged")]
     serve: Option<String>,
+    /// Give the server no GPU [default: one, if the training had any]
+    #[arg(long, requires = "serve")]
+    serve_on_cpu: bool,
     /// Judge the model on these examples: a folder whose subfolders are the classes, a table (CSV, JSON Lines,
     /// Parquet or Arrow), or `dataset://NAME[/PATH]`
     #[arg(long, value_name = "PATH", requires = "from_run", conflicts_with_all = ["command", "from_wandb"], group = "judged")]
@@ -93,6 +96,7 @@ pub(super) async fn options(
     let mut options = ReleaseOptions {
         model_paths: args.model.clone(),
         serve: args.serve.clone(),
+        serves_on_cpu: args.serve_on_cpu,
         ..ReleaseOptions::default()
     };
     if args.serve.is_none() && args.test_data.is_none() {

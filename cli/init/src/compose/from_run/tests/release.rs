@@ -60,6 +60,35 @@ fn server_and_test_data_give_the_whole_pipeline() {
 }
 
 #[test]
+fn server_and_evaluation_get_one_gpu_of_the_trainings_kind_unless_served_on_the_cpu() {
+    let mut run = observed("test.csv", "out/m.pt");
+    let on_gpu = options(Some(SERVER), "test.csv", "");
+    let on_cpu = ReleaseOptions { serves_on_cpu: true, ..on_gpu.clone() };
+    let gpus_and_turns = |pipeline: &Pipeline| {
+        let [eval, serve] = ["eval", "serve"].map(|name| pipeline.stage(name).expect("exists"));
+        let range = serve.deploy().expect("deploys").options.autoscale;
+        let stays_loaded = range.is_some_and(|it| it.min == 0 && it.stays_loaded());
+        (eval.resources.gpu.count, serve.resources.gpu.count, stays_loaded)
+    };
+    assert_eq!(gpus_and_turns(&release(&run, &on_gpu).expect("fits").1), (0, 0, false));
+
+    for (trained, served) in [
+        (json!(4), json!(1)),
+        (json!("H100:2"), json!("H100:1")),
+        (json!("24GB"), json!("24GB")),
+        (json!("0.5"), json!("0.5")),
+    ] {
+        run.submission.stage.insert("resources".into(), json!({ "gpu": trained }));
+        assert_eq!(server::gpu_like_training(&run), Some(served));
+
+        let (generated, pipeline) = release(&run, &on_gpu).expect("fits");
+        assert_eq!(gpus_and_turns(&pipeline), (1, 1, true));
+        assert!(["`checkpoint:`", "`gpu: 0.5`"].iter().all(|it| generated.notes[0].contains(it)));
+        assert_eq!(gpus_and_turns(&release(&run, &on_cpu).expect("fits").1), (0, 0, false));
+    }
+}
+
+#[test]
 fn readme_example_has_few_keys_and_lines_but_every_protection() {
     fn add_keys(value: &Value, names: &mut BTreeSet<String>) {
         for (name, inner) in value.as_object().into_iter().flatten() {
@@ -76,10 +105,12 @@ fn readme_example_has_few_keys_and_lines_but_every_protection() {
 
     let mut names = BTreeSet::new();
     add_keys(&serde_saphyr::from_str(&text).expect("is YAML"), &mut names);
-    // These only repeat the run's `--gpus`.
-    assert!(names.remove("resources") && names.remove("gpu"));
+    // These follow from the run's `--gpus`.
+    for name in ["resources", "gpu", "replicas", "max", "target-concurrency", "scale-down-after"] {
+        assert!(names.remove(name), "{name}");
+    }
     let lines = text.lines().map(str::trim).filter(|it| !it.is_empty() && !it.starts_with('#'));
-    assert!(names.len() <= 38 && lines.count() <= 32 && gaps.is_empty(), "{names:?}\n{text}");
+    assert!(names.len() <= 38 && lines.count() <= 34 && gaps.is_empty(), "{names:?}\n{text}");
 
     let gate = gate_of(&pipeline);
     assert!(gate.against.as_ref().is_some_and(|it| it.anchor.is_some()), "{gate:?}");
