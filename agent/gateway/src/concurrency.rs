@@ -3,7 +3,9 @@
 use std::time::Instant;
 
 /// The number of ticks of the gateway's periodic timer that the mean covers.
-const TICKS: usize = 4;
+const MEAN_TICKS: usize = 4;
+/// The number of ticks for which any request counts. They span two reports, so that none misses it.
+const TICKS: usize = 9;
 
 #[derive(Debug)]
 pub(crate) struct ConcurrencyMeter {
@@ -31,11 +33,13 @@ impl ConcurrencyMeter {
         self.ticks[TICKS - 1] = (now, self.integral_at(now));
     }
 
-    /// Returns the mean, rounded up so that any request counts.
+    /// Returns the mean, rounded up. It is at least 1 after any request, however short.
     pub(crate) fn mean(&self, now: Instant) -> u32 {
-        let (start, integral_at_start) = self.ticks[0];
+        let (start, integral_at_start) = self.ticks[TICKS - MEAN_TICKS];
         let integral = self.integral_at(now).saturating_sub(integral_at_start);
-        integral.div_ceil((now - start).as_nanos().max(1)).try_into().unwrap_or(u32::MAX)
+        let mean = integral.div_ceil((now - start).as_nanos().max(1));
+        let had_request = self.integral_at(now) > self.ticks[0].1;
+        mean.max(had_request.into()).try_into().unwrap_or(u32::MAX)
     }
 
     fn integral_at(&self, now: Instant) -> u128 {
@@ -50,16 +54,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mean_is_weighted_by_time_and_forgets_old_requests() {
+    fn mean_is_weighted_by_time_and_shows_a_request_for_two_seconds() {
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
         let mut meter = ConcurrencyMeter::new(start);
         meter.set(10, at(0));
         meter.set(0, at(100));
-        let means = [250, 500, 750, 1_000].map(|ms| {
+        let means = [250, 500, 750, 1_000, 1_250, 1_500, 1_750, 2_000, 2_250].map(|ms| {
             meter.tick(at(ms));
             meter.mean(at(ms))
         });
-        assert_eq!(means, [4, 2, 2, 0]);
+        assert_eq!(means, [4, 2, 2, 1, 1, 1, 1, 1, 0]);
     }
 }

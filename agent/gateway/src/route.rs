@@ -105,6 +105,9 @@ pub struct RouteRevision {
     pub requires_loopback: bool,
     /// Replicas come and go. Requests wait while none is ready.
     pub autoscaled: bool,
+    /// Its predecessor was stopped for it. The deployment's requests wait in its queue until it serves.
+    #[serde(default)]
+    pub is_awaited: bool,
     /// The requests that one replica should have, or 0 unless the revision is autoscaled.
     pub target_concurrency: u32,
     /// The most replicas that the autoscaler runs.
@@ -210,7 +213,7 @@ pub struct RevisionReport {
     /// The revision may be stopped: it gets no traffic, and either has nothing in flight or has
     /// exceeded its drain timeout. A revision that appears in no report also has nothing in flight.
     pub drained: bool,
-    /// Histogram of the time to first byte, with one count per bucket of
+    /// Histogram of the time from a request's arrival to its first byte, with one count per bucket of
     /// [`crate::LATENCY_BUCKETS_MS`] and a final overflow bucket.
     pub latency: Vec<u64>,
     pub tokens: crate::tokens::TokenCounts,
@@ -222,8 +225,8 @@ pub struct RevisionReport {
     pub rollback_reason: String,
     /// Requests for which the client saw an error before the rollback.
     pub affected_requests: u64,
-    /// Requests in flight or waiting: the mean of about the last second, rounded up, and at least
-    /// those that wait now.
+    /// Requests in flight or waiting, without polls: the mean of about the last second, rounded up.
+    /// It is at least the number that wait now, and at least 1 for two seconds after any request.
     pub concurrency: u32,
     /// Requests and mirrored copies for which the revision had no capacity. They are not errors.
     pub rejected: u64,

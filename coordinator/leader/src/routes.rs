@@ -190,6 +190,9 @@ fn route_revision(
         deployment.rolling_back_from != Some(predecessor.number) && !deployment.is_restart(revision)
     });
 
+    // Requests that would have waited for the stopped revision wait for its successor.
+    let stopped = deployment.stopped_for_capacity.and_then(|number| deployment.revision(number));
+
     let spec = &revision.spec;
     let options = &spec.options;
     wire::RouteRevision {
@@ -212,6 +215,8 @@ fn route_revision(
         checked_by_agent: options.ready_check.is_some(),
         autoscaled: revision.autoscale().is_some(),
         started: revision.state != RevisionState::Starting,
+        awaited: revision.state.is_rolling()
+            && stopped.is_some_and(|stopped| stopped.autoscale().is_some()),
         traffic_json: json_unless_default(&options.traffic),
         watch_json: json_unless_default(&options.watch),
         // A new epoch makes gateways clear the alarm and restart their regression tests.

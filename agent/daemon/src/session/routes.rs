@@ -108,6 +108,7 @@ fn parse_revision(
         grpc: message.grpc,
         requires_loopback: message.requires_loopback,
         autoscaled: message.autoscaled,
+        is_awaited: message.awaited,
         target_concurrency: message.target_concurrency,
         replicas_max: message.replicas_max,
         lacks_capacity: message.lacks_capacity,
