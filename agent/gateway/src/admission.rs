@@ -13,7 +13,6 @@ use http::{HeaderMap, StatusCode};
 
 use crate::deployment::Deployment;
 use crate::exchange::RequestAttempt;
-use crate::headers;
 use crate::replica::ReplicaState;
 use crate::response::Refusal;
 use crate::revision::Revision;
@@ -21,6 +20,7 @@ use crate::route::to_duration;
 use crate::slots::{QueueTicket, SlotShortage};
 use crate::traffic_split::TrafficSplit;
 use crate::watch::{RequestProfile, RoutingTicket};
+use crate::{headers, poll};
 
 const QUEUE_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 /// The longest wait for a busy canary, after which the stable revision gets the request.
@@ -61,7 +61,7 @@ impl RevisionSelection {
 }
 
 /// Begins an attempt on a replica that is not in `tried`. A retry names its revision in
-/// `preferred`.
+/// `preferred`. A [poll] of a sleeping model gets a refusal with status 200.
 pub(crate) async fn admit(
     deployment: &Arc<Deployment>,
     request: &Parts,
@@ -72,11 +72,13 @@ pub(crate) async fn admit(
     // The watch, which compares revisions statistically, must see only requests that reached
     // their revision by chance.
     let mut is_random = preferred.is_none();
+    let arrived = Instant::now();
+    let mut now = arrived;
     for _ in 0..PICKS_MAX {
         let mut split = deployment.traffic_split();
         if split.awaits_weight && matches!(selection, RevisionSelection::Weighted { .. }) {
             Box::pin(wait_for_weight(deployment)).await;
-            split = deployment.traffic_split();
+            (split, now) = (deployment.traffic_split(), Instant::now());
         }
 
         let revision = match preferred.take() {
@@ -84,20 +86,24 @@ pub(crate) async fn admit(
             None => pick(deployment, &split, selection)?,
         };
 
-        let mut now = Instant::now();
-        let queue_ticket = None;
-        let mut slot = revision.slots().acquire(selection.user(), tried, queue_ticket, now);
-        if let Err(shortage @ (SlotShortage::Busy | SlotShortage::Starting)) = slot {
+        let user = selection.user();
+        let profile = RequestProfile::new(request, user, &revision.spec().readiness_probe.path);
+        let is_poll = poll::is_poll(request, profile.class());
+        let mut slot = if is_poll {
+            revision.slots().acquire_for_poll(tried, now)
+        } else {
+            revision.slots().acquire(user, tried, /* ticket */ None, now)
+        };
+        if !is_poll && let Err(shortage @ (SlotShortage::Busy | SlotShortage::Starting)) = slot {
             slot = Box::pin(wait_for_slot(deployment, &revision, selection, tried, shortage)).await;
             now = Instant::now();
         }
 
         match slot {
             Ok(replica) => {
-                let ready_path = &revision.spec().readiness_probe.path;
-                let profile = RequestProfile::new(request, selection.user(), ready_path);
                 let mut attempt =
                     RequestAttempt::begin(deployment, revision, replica, profile.class(), now);
+                (attempt.arrived, attempt.is_poll) = (arrived, is_poll);
                 if is_random && let RevisionSelection::Weighted { user } = selection {
                     let ticket = RoutingTicket::new(attempt.revision.number, &split.shares, user);
                     let replica = &attempt.replica.spec;
@@ -106,6 +112,9 @@ pub(crate) async fn admit(
                         Some(deployment.watch.begin_observation(ticket, profile, replica, now));
                 }
                 return Ok(attempt);
+            }
+            Err(SlotShortage::Starting) if is_poll && !revision.readiness().failed => {
+                return Err(Refusal::new(StatusCode::OK, "asleep"));
             }
             // A new route has removed the replicas. Pick again once it is published.
             Err(SlotShortage::Unavailable) => deployment.wait_for_route_update(),
@@ -206,9 +215,10 @@ async fn wait_for_slot(
         limit = limit.min(CANARY_WAIT_MAX);
     }
 
+    let queued_at = Instant::now();
     let (ticket, is_first) = {
         let mut slots = revision.slots();
-        (slots.enqueue(shortage, Instant::now()), slots.queue_len() == 1)
+        (slots.enqueue(shortage, queued_at), slots.queue_len() == 1)
     };
     let Some(ticket) = ticket else { return end_hold(revision, tried).ok_or(shortage) };
     let _dequeue_on_drop = QueueGuard { revision, ticket };
@@ -237,9 +247,14 @@ async fn wait_for_slot(
             return result;
         }
 
-        // The time for which requests were held does not count towards `queue-timeout`.
-        let since_hold = revision.slots().held_at().map_or(Duration::MAX, |at| at.elapsed());
-        limit = wait_limit(revision, SlotShortage::Busy).saturating_sub(since_hold);
+        // The replicas may have gone meanwhile. The time for which requests were held does not count
+        // towards `queue-timeout`.
+        limit = if revision.slots().is_starting() {
+            wait_limit(revision, SlotShortage::Starting).saturating_sub(queued_at.elapsed())
+        } else {
+            let since_hold = revision.slots().held_at().map_or(Duration::MAX, |at| at.elapsed());
+            wait_limit(revision, SlotShortage::Busy).saturating_sub(since_hold)
+        };
         if is_canary || limit.is_zero() {
             return end_hold(revision, tried).ok_or(shortage);
         }

@@ -33,6 +33,8 @@ pub(crate) struct RequestAttempt {
     /// not see the attempt, because it was not routed at random.
     pub(crate) observation: Option<Observation>,
     pub(crate) class: RequestClass,
+    /// The slot was acquired for a [poll](crate::poll).
+    pub(crate) is_poll: bool,
     /// How often the request may still be sent after the current try.
     pub(crate) spare_tries: u8,
     /// No client sees an error of this attempt, because it is mirrored or will be retried.
@@ -48,6 +50,10 @@ pub(crate) struct RequestAttempt {
     /// Who is charged with `usage`. Set like `recording`.
     pub(crate) caller: Option<Caller>,
     usage: RequestCounts,
+    /// When the request began to wait for a replica. Reported latencies count from here.
+    pub(crate) arrived: Instant,
+    /// When it got the slot. Timeouts and the watch count from here, because a wait for a GPU says
+    /// nothing about the revision.
     pub(crate) started: Instant,
     /// When the response ended, if the clock has been read for that.
     ended: Option<Instant>,
@@ -71,6 +77,7 @@ impl RequestAttempt {
             replica,
             observation: None,
             class,
+            is_poll: false,
             spare_tries: TRIES_MAX - 1,
             is_hidden_from_client: false,
             may_be_mirrored: false,
@@ -79,6 +86,7 @@ impl RequestAttempt {
             recording: None,
             caller: None,
             usage: RequestCounts { requests: 1, ..RequestCounts::default() },
+            arrived: started,
             started,
             ended: None,
             ending: RequestEnding::Abandoned,
@@ -93,7 +101,7 @@ impl RequestAttempt {
         status: StatusCode,
         headers: &HeaderMap,
     ) {
-        self.revision.counters.count_latency(self.started.elapsed());
+        self.revision.counters.count_latency(self.arrived.elapsed());
         if let Some(observation) = &mut self.observation {
             observation.record_head(status);
         }
@@ -182,7 +190,7 @@ impl RequestAttempt {
     fn record_ending(&mut self, now: Instant) {
         self.is_recorded = true;
         if let Some(tokens) = self.body_reader.take().and_then(|reader| reader.tokens) {
-            self.revision.counters.tokens().add(&tokens, self.started);
+            self.revision.counters.tokens().add(&tokens, self.arrived);
             self.usage = tokens.counts();
         }
 
@@ -225,7 +233,8 @@ impl Drop for RequestAttempt {
             self.deployment.gateway_context.usage.add(caller, self.usage);
         }
 
-        let is_drained = self.revision.slots().release(&self.replica, self.ending, now);
+        let is_drained =
+            self.revision.slots().release(&self.replica, self.ending, self.is_poll, now);
         if is_drained {
             self.deployment.notify_changed();
         }

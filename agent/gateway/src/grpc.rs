@@ -104,7 +104,16 @@ const SERVING: i32 = 1;
 
 /// Returns the body of a health check. An empty `service` means the whole server.
 pub(crate) fn health_request(service: &str) -> Bytes {
-    let message = HealthCheckRequest { service: service.to_owned() }.encode_to_vec();
+    framed(&HealthCheckRequest { service: service.to_owned() }.encode_to_vec())
+}
+
+/// Returns the body and the trailers of a health check that passes.
+pub(crate) fn serving_response() -> (Bytes, HeaderMap) {
+    let body = framed(&HealthCheckResponse { status: SERVING }.encode_to_vec());
+    (body, HeaderMap::from_iter([(STATUS, OK.into())]))
+}
+
+fn framed(message: &[u8]) -> Bytes {
     let uncompressed = 0;
     let mut body = vec![uncompressed];
     body.put_u32(message.len() as u32);

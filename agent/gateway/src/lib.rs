@@ -45,6 +45,7 @@ mod model_field;
 mod openai_address;
 mod options;
 mod outcome;
+mod poll;
 mod preflight;
 mod probe;
 mod proxy;

@@ -31,18 +31,19 @@ pub(crate) async fn send(
     mut recording: Option<&mut Recording>,
 ) -> Result<(Response<UpstreamBody>, RequestAttempt), Refusal> {
     let mut failures = FailedAttempts::default();
-    let mut retry_revision = None;
+    let (mut retry_revision, mut arrived) = (None, None);
     let is_preview = matches!(selection, RevisionSelection::Preview(_));
     loop {
         let mut attempt =
             admit(deployment, &request.parts, selection, retry_revision, &failures.replicas)
                 .await
-                .inspect_err(|_| {
+                .inspect_err(|refusal| {
                     failures.unhide_errors();
-                    if !is_preview {
+                    if !is_preview && !refusal.status().is_success() {
                         deployment.count_unavailable();
                     }
                 })?;
+        attempt.arrived = *arrived.get_or_insert(attempt.arrived);
         attempt.spare_tries = failures.spare_tries.unwrap_or(attempt.spare_tries);
         if let Some(recording) = &mut recording {
             recording.record_try(&attempt.revision.spec(), attempt.class);

@@ -226,7 +226,7 @@ impl Revision {
 
     /// Returns whether the revision can take a request that has failed on the replicas in `tried`.
     pub(crate) fn can_retry(&self, tried: &[Arc<ReplicaState>]) -> bool {
-        self.queues_while_starting() && !self.slots().has_reachable_replica()
-            || self.slots().replicas().iter().any(|replica| replica.is_untried_and_was_ready(tried))
+        let slots = self.slots();
+        slots.is_starting() || slots.replicas().iter().any(|it| it.is_untried_and_was_ready(tried))
     }
 }

@@ -22,6 +22,9 @@ use crate::route::RouteRevision;
 /// How many requests a user's replica may have beyond twice those of the least loaded one.
 const STICKY_SURPLUS: u32 = 4;
 
+/// By how many requests polls may exceed `max_concurrency`, so that a full replica still answers them.
+const POLL_SURPLUS: u32 = 8;
+
 const MAX_CONCURRENCY_DEFAULT: u32 = 1_024;
 const MAX_QUEUE_DEFAULT: u32 = 1_024;
 
@@ -30,7 +33,7 @@ const MAX_QUEUE_DEFAULT: u32 = 1_024;
 pub(crate) enum SlotShortage {
     /// All replicas are at their limit, or earlier requests are waiting.
     Busy,
-    /// No replica is reachable, but the revision is autoscaled, so a replica will start.
+    /// The revision will take requests: it is autoscaled and has no reachable replica, or it is awaited.
     Starting,
     /// The revision cannot serve the request, however long it waits.
     Unavailable,
@@ -52,6 +55,7 @@ pub(crate) struct ReplicaSlots {
     max_concurrency: u32,
     max_queue: u32,
     is_autoscaled: bool,
+    is_awaited: bool,
     hold: ScaleUpHold,
     queue: BTreeMap<QueueTicket, QueuedRequest>,
     last_ticket: QueueTicket,
@@ -59,6 +63,8 @@ pub(crate) struct ReplicaSlots {
     stalled_since: Option<Instant>,
     pub(crate) concurrency_meter: ConcurrencyMeter,
     pub(crate) in_flight: u64,
+    /// The part of `in_flight` that the meter leaves out.
+    polls_in_flight: u64,
     pub(crate) requests: u64,
     pub(crate) outcomes: Outcomes,
     pub(crate) rejected: u64,
@@ -71,12 +77,14 @@ impl ReplicaSlots {
             max_concurrency: MAX_CONCURRENCY_DEFAULT,
             max_queue: MAX_QUEUE_DEFAULT,
             is_autoscaled: false,
+            is_awaited: false,
             hold: ScaleUpHold::default(),
             queue: BTreeMap::new(),
             last_ticket: QueueTicket::default(),
             stalled_since: None,
             concurrency_meter: ConcurrencyMeter::new(now),
             in_flight: 0,
+            polls_in_flight: 0,
             requests: 0,
             outcomes: Outcomes::default(),
             rejected: 0,
@@ -87,8 +95,9 @@ impl ReplicaSlots {
         &self.replicas
     }
 
-    pub(crate) fn has_reachable_replica(&self) -> bool {
-        self.replicas.iter().any(|replica| replica.is_reachable())
+    /// Returns whether requests get [`SlotShortage::Starting`].
+    pub(crate) fn is_starting(&self) -> bool {
+        self.is_awaited || self.is_autoscaled && !self.replicas.iter().any(|it| it.is_reachable())
     }
 
     /// Applies a route, or the revision's removal from it. Returns the newly added replicas.
@@ -104,6 +113,7 @@ impl ReplicaSlots {
         }
 
         self.is_autoscaled = spec.is_some_and(|spec| spec.autoscaled);
+        self.is_awaited = spec.is_some_and(|spec| spec.is_awaited);
         if let Some(spec) = spec {
             self.max_concurrency = spec.traffic.max_concurrency.unwrap_or(MAX_CONCURRENCY_DEFAULT);
             self.max_queue = spec.traffic.max_queue.unwrap_or(MAX_QUEUE_DEFAULT);
@@ -158,6 +168,25 @@ impl ReplicaSlots {
         let replica = self.pick(/* user */ None, tried, self.max_concurrency).ok()?;
         self.occupy(&replica, now);
         Some(replica)
+    }
+
+    /// Takes a slot for a poll, which never waits and does not count as concurrency. The shortage is
+    /// `Starting` only if no replica has crashed.
+    pub(crate) fn acquire_for_poll(
+        &mut self,
+        tried: &[Arc<ReplicaState>],
+        now: Instant,
+    ) -> Result<Arc<ReplicaState>, SlotShortage> {
+        let limit = self.max_concurrency.saturating_add(POLL_SURPLUS);
+        let has_crashed = || !self.is_awaited && self.replicas.iter().any(|it| it.was_ever_ready());
+        let replica = match self.pick(/* user */ None, tried, limit) {
+            Err(SlotShortage::Starting) if has_crashed() => Err(SlotShortage::Unavailable),
+            picked => picked,
+        }?;
+
+        self.polls_in_flight += 1;
+        self.occupy(&replica, now);
+        Ok(replica)
     }
 
     fn occupy(&mut self, replica: &ReplicaState, now: Instant) {
@@ -216,7 +245,7 @@ impl ReplicaSlots {
         tried: &[Arc<ReplicaState>],
         limit: u32,
     ) -> Result<&Arc<ReplicaState>, SlotShortage> {
-        if self.is_autoscaled && !self.has_reachable_replica() {
+        if self.is_starting() {
             return Err(SlotShortage::Starting);
         }
 
@@ -250,10 +279,12 @@ impl ReplicaSlots {
         &mut self,
         replica: &ReplicaState,
         ending: RequestEnding,
+        is_poll: bool,
         now: Instant,
     ) -> bool {
         let was_last = replica.in_flight.fetch_sub(1, Ordering::Relaxed) == 1;
         self.in_flight -= 1;
+        self.polls_in_flight -= u64::from(is_poll);
         self.outcomes.add(ending);
         if matches!(ending, RequestEnding::Success | RequestEnding::ClientError) {
             self.stalled_since = None;
@@ -321,7 +352,7 @@ impl ReplicaSlots {
     }
 
     fn on_load_changed(&mut self, now: Instant) {
-        let concurrency = self.in_flight + u64::from(self.queue_len());
+        let concurrency = self.in_flight - self.polls_in_flight + u64::from(self.queue_len());
         self.concurrency_meter.set(concurrency, now);
         if concurrency == 0 {
             self.stalled_since = None;

@@ -30,14 +30,18 @@ impl DeploymentState {
             weighted.is_empty()
                 && (entry.revision.was_ever_ready() || entry.revision.queues_while_starting())
         };
+        let heaviest = challengers
+            .filter(|entry| entry.weight > 0 && is_last_resort(entry))
+            .max_by_key(|entry| entry.weight);
+        // No request waits for a replaced revision, because its replica may never start.
+        let has_successor = !weighted.is_empty() || heaviest.is_some();
         let fallback = routed
             .clone()
             .find(|entry| entry.revision.number == fallback_number)
             .filter(|entry| entry.revision.keeps_traffic_share() || is_last_resort(entry))
-            .or_else(|| {
-                let usable = challengers.filter(|entry| entry.weight > 0 && is_last_resort(entry));
-                usable.max_by_key(|entry| entry.weight)
-            })
+            .filter(|entry| !has_successor || entry.weight > 0 || entry.revision.was_ever_ready())
+            .or(heaviest)
+            .or_else(|| routed.clone().find(|entry| entry.revision.spec().is_awaited))
             .map(|entry| Arc::clone(&entry.revision));
         let total_weight = routed.clone().map(|entry| entry.weight).sum::<u32>().max(FULL_WEIGHT);
 
@@ -46,6 +50,7 @@ impl DeploymentState {
         split.rolling_out =
             healthy.clone().filter(|revision| revision.spec().is_rolling_out).cloned().collect();
         split.awaits_weight = fallback_number == 0
+            && split.fallback.is_none()
             && !split.rolling_out.is_empty()
             && routed.clone().all(|entry| entry.weight == 0);
         split.shadow = healthy.rfind(|revision| revision.spec().mirror_permille > 0).cloned();
