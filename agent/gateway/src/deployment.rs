@@ -34,6 +34,7 @@ use crate::route_store::RouteStore;
 use crate::traffic_split::{FULL_WEIGHT, TrafficSplit};
 use crate::usage::UsageMeter;
 use crate::watch::{RoutingTicket, Watch};
+use crate::whole_body::RoutedBodyMemory;
 
 /// Grace period before an idle revision counts as drained. By then, a request routed just before
 /// the traffic moved is counted as in flight.
@@ -92,6 +93,7 @@ pub(crate) struct Deployment {
     pub(crate) has_logged_lost_label: AtomicBool,
     /// Limits the requests that reach a replica without a key.
     pub(crate) preflight_permits: Semaphore,
+    pub(crate) body_memory: RoutedBodyMemory,
     /// The current traffic split. Read by every request, and written only while `state` is locked.
     split: ArcSwap<TrafficSplit>,
     pub(crate) split_published: Notify,
@@ -167,6 +169,7 @@ impl Deployment {
             capture: ArcSwapOption::empty(),
             has_logged_lost_label: AtomicBool::new(false),
             preflight_permits: Semaphore::new(PREFLIGHTS_MAX),
+            body_memory: RoutedBodyMemory::default(),
             split,
             split_published: Notify::new(),
             state,

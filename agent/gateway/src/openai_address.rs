@@ -76,6 +76,7 @@ pub(crate) async fn route(
         model.replace(&mut body.bytes, served_name);
         request.headers.insert(header::CONTENT_LENGTH, body.bytes.len().into());
     }
+    deployment.body_memory.take_over(&mut body)?;
     Ok(OpenAiRequest::Forwarded { deployment, adapter, body: body.into() })
 }
 

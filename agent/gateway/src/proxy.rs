@@ -32,7 +32,7 @@ use crate::tracked_body::TrackedBody;
 use crate::upstream::{Upstream, UpstreamBody, UpstreamRequest};
 use crate::usage::Caller;
 use crate::whole_body::BodyMemory;
-use crate::{feedback, max_forwards, preflight, redirect, retry, upgrade};
+use crate::{feedback, max_forwards, poll, preflight, redirect, retry, upgrade};
 
 /// Where load balancers check the gateway itself, under any host name.
 const HEALTH_PATH: &str = "/-/health";
@@ -192,7 +192,11 @@ impl Proxy {
                 if let Some(mut recording) = recording {
                     recording.record_refusal(refusal.status());
                 }
-                refusal.into_response(error_form)
+                if refusal.status().is_success() {
+                    poll::answer(&request.parts, is_grpc)
+                } else {
+                    refusal.into_response(error_form)
+                }
             }
         };
         redirect::rewrite_location(response.headers_mut(), &request.parts, prefix, is_https);

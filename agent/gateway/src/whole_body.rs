@@ -1,4 +1,5 @@
-//! Reads a request's body to its end before it is routed, within a limit for the whole gateway.
+//! Reads a request's body to its end before it is routed, within a limit for the whole gateway. Once
+//! routed, the body counts towards its deployment's limit instead, because it may wait for minutes.
 //!
 //! OpenAI's clients write `model` after the messages or before the file, so no shorter prefix would do.
 
@@ -16,9 +17,11 @@ use crate::request_body::{REPLAY_MAX, ReplayableBody};
 use crate::response::Refusal;
 
 const BODY_BYTES_MAX: usize = 32 << 20;
-/// The memory for all bodies above [`REPLAY_MAX`]. Any route buffers that much of a request, so large
-/// bodies cannot keep ordinary ones waiting.
+/// The memory for reading bodies above [`REPLAY_MAX`]. Any route buffers that much of a request, so
+/// large bodies cannot keep ordinary ones waiting.
 const TOTAL_BYTES_MAX: usize = 256 << 20;
+/// The memory for those bodies of one deployment that have yet to be sent on.
+const ROUTED_BYTES_MAX: usize = 512 << 20;
 const MEMORY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time for a whole body, because a slow one holds its memory.
 const READ_TIMEOUT: Duration = Duration::from_secs(120);
@@ -26,7 +29,10 @@ const READ_TIMEOUT: Duration = Duration::from_secs(120);
 #[derive(Debug)]
 pub(crate) struct BodyMemory(Arc<Semaphore>);
 
-/// A body, which frees its part of the [`BodyMemory`] once it has been sent on.
+#[derive(Debug)]
+pub(crate) struct RoutedBodyMemory(Arc<Semaphore>);
+
+/// A body, which frees its part of the memory once it has been sent on.
 #[derive(Debug)]
 pub(crate) struct WholeBody {
     pub(crate) bytes: Vec<u8>,
@@ -107,6 +113,25 @@ impl BodyMemory {
     }
 }
 
+impl Default for RoutedBodyMemory {
+    fn default() -> Self {
+        Self(Arc::new(Semaphore::new(ROUTED_BYTES_MAX)))
+    }
+}
+
+impl RoutedBodyMemory {
+    /// Frees a body's part of the [`BodyMemory`]. It never waits, which would hold up other deployments.
+    pub(crate) fn take_over(&self, body: &mut WholeBody) -> Result<(), Refusal> {
+        let Some(memory) = &mut body.memory else { return Ok(()) };
+        let acquired = Arc::clone(&self.0).try_acquire_many_owned(memory.num_permits() as u32);
+        *memory = acquired.map_err(|_| {
+            let error = "too many large requests wait for this model".to_owned();
+            Refusal::unavailable(error, "try again later, or send it to /DEPLOYMENT/v1/...".into())
+        })?;
+        Ok(())
+    }
+}
+
 impl AsRef<[u8]> for WholeBody {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
@@ -116,5 +141,30 @@ impl AsRef<[u8]> for WholeBody {
 impl From<WholeBody> for ReplayableBody {
     fn from(body: WholeBody) -> Self {
         Self::from_held(Bytes::from_owner(body))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn waiting_bodies_use_up_only_their_own_deployments_memory() {
+        let shared = BodyMemory::default();
+        let routed_to = |deployment: &RoutedBodyMemory| {
+            let mut body = WholeBody { bytes: Vec::new(), memory: None };
+            let reserving = shared.reserve(&mut body, BODY_BYTES_MAX, None);
+            reserving.now_or_never().expect("no wait").expect("memory");
+            deployment.take_over(&mut body).map(|()| body)
+        };
+        let (asleep, ready) = (RoutedBodyMemory::default(), RoutedBodyMemory::default());
+
+        let mut waiting: Vec<_> = (0..20).filter_map(|_| routed_to(&asleep).ok()).collect();
+        assert_eq!(waiting.len(), ROUTED_BYTES_MAX / BODY_BYTES_MAX);
+        assert!(routed_to(&ready).is_ok());
+        waiting.pop();
+        assert!(routed_to(&asleep).is_ok());
     }
 }

@@ -101,8 +101,9 @@ impl Recording {
         };
     }
 
-    /// Records that the gateway itself has answered with an error.
+    /// Records that the gateway itself has answered: with an error, or a poll of a sleeping model.
     pub(crate) fn record_refusal(&mut self, status: StatusCode) {
+        self.is_ignored |= status.is_success();
         self.raw.record.status = status.as_u16();
         self.raw.record.outcome =
             if status.is_client_error() { Outcome::ClientError } else { Outcome::ServerError };

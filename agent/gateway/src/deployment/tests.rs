@@ -119,6 +119,23 @@ fn a_worse_canary_is_rolled_back_soon() {
     assert!(needed[20] <= 1_000, "median {}", needed[20]);
 }
 
+#[tokio::test]
+async fn reported_latency_includes_the_wait_for_a_replica_and_the_watch_does_not() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let (deployment, mut route) = (deployment(1, folder.path()), route(0));
+    (route.revisions[0].autoscaled, route.revisions[0].is_past_startup) = (true, true);
+    let replicas = deployment.update(Some(&route));
+    let (request, ()) = http::Request::new(()).into_parts();
+    let selection = RevisionSelection::Weighted { user: None };
+    let mut admitted = Box::pin(admit(&deployment, &request, selection, None, &[]));
+    assert!((&mut admitted).now_or_never().is_none());
+
+    let ready_at = Instant::now();
+    replicas[0].1.set_ready();
+    let attempt = admitted.await.expect("a slot");
+    assert!(attempt.arrived < ready_at && ready_at <= attempt.started);
+}
+
 /// A subscriber that counts logged warnings.
 #[derive(Clone, Default)]
 struct WarningCounter(Arc<std::sync::atomic::AtomicU64>);

@@ -193,3 +193,13 @@ async fn older_default_keeps_the_services_that_it_answered_under_a_host_name() {
     serve(&env, &[&default, &hosted]).await;
     assert_eq!(call(&env, "/Trailers/0", None).await, 0);
 }
+
+#[tokio::test]
+async fn gateway_answers_the_health_check_of_a_sleeping_model() {
+    let env = Env::start().await;
+    let mut asleep = revision(1, 1_000, &[]);
+    (asleep.grpc, asleep.autoscaled, asleep.is_past_startup) = (true, true, true);
+    env.gateway.set_routes(vec![route(1, vec![asleep])]);
+    assert_eq!(call(&env, "/grpc.health.v1.Health/Check", None).await, 0);
+    assert_eq!(env.report(1).concurrency, 0);
+}

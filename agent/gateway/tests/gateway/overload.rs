@@ -141,3 +141,77 @@ async fn wait_for_a_start_ends_with_the_client_or_the_readiness_timeout() {
     assert_eq!(env.get("/digits/").await.status, 503);
     assert!(!env.report(2).failed);
 }
+
+#[tokio::test]
+async fn waiting_request_leaves_a_replaced_revision_that_sleeps() {
+    let (env, new) = (Env::start().await, Backend::saying("new").await);
+    let old = |weight_permille| RouteRevision { number: 1, weight_permille, ..autoscaled(&[]) };
+    env.gateway.set_routes(vec![route(1, vec![old(1_000)])]);
+    let held = env.until_signalled(|| env.begin(), || env.report(1).concurrency == 1).await;
+
+    env.gateway.set_routes(vec![route(1, vec![old(0), autoscaled(&[])])]);
+    env.until(2, "awaited", |report| report.concurrency == 1).await;
+    env.gateway.set_routes(vec![route(1, vec![old(0), autoscaled(&[new.address])])]);
+    assert_eq!(held.await.expect("no panic").body, "new");
+}
+
+#[tokio::test]
+async fn requests_wait_for_the_successor_of_a_stopped_revision_until_it_serves() {
+    let (env, new) = (Env::start().await, Backend::saying("new").await);
+    env.gateway.set_routes(vec![route(1, vec![RouteRevision { number: 1, ..autoscaled(&[]) }])]);
+    let early = env.until_signalled(|| env.begin(), || env.report(1).concurrency == 1).await;
+
+    let starting =
+        RouteRevision { is_awaited: true, is_rolling_out: true, ..revision(2, 0, &[new.address]) };
+    env.gateway.set_routes(vec![route(0, vec![starting])]);
+    let late = env.begin();
+    env.until(2, "awaited", |report| report.ready && report.concurrency == 2).await;
+    assert_eq!((env.get("/digits/health").await.status, new.count()), (200, 0));
+
+    env.gateway.set_routes(vec![route(2, vec![autoscaled(&[new.address])])]);
+    for request in [early, late] {
+        assert_eq!(request.await.expect("no panic").body, "new");
+    }
+}
+
+#[tokio::test]
+async fn polls_neither_wake_a_model_nor_keep_it_awake() {
+    let (env, backend) = (Env::start().await, Backend::saying("awake").await);
+    env.gateway.set_routes(vec![route(2, vec![autoscaled(&[])])]);
+    let asleep = "{\"status\":\"asleep\"}\n";
+    for (path, body) in [("health", asleep), ("ready", asleep), ("metrics", "")] {
+        let answer = env.get(&format!("/digits/{path}")).await;
+        assert_eq!((answer.status, answer.body.as_str()), (200, body), "{path}");
+    }
+
+    env.gateway.set_routes(vec![route(2, vec![autoscaled(&[backend.address])])]);
+    env.until_ready(2).await;
+    assert_eq!(env.get("/digits/metrics").await.body, "awake");
+    let report = env.report(2);
+    assert_eq!((report.concurrency, report.outcomes.unavailable), (0, 0));
+
+    backend.kill();
+    backend.until_closed().await;
+    assert!(env.get("/digits/health").await.status >= 500, "a crashed model does not sleep");
+}
+
+#[tokio::test]
+async fn preflight_and_list_of_models_wake_an_open_deployment() {
+    let (env, backend) = (Env::start().await, Backend::saying("awake").await);
+    let mut asleep = autoscaled(&[]);
+    asleep.readiness_probe.path = "/v1/models".into();
+    env.gateway.set_routes(vec![route(2, vec![asleep])]);
+    let preflight = http::Request::options(env.uri("/digits/predict"))
+        .header("origin", "https://app.example")
+        .header("access-control-request-method", "POST");
+
+    let (preflight, models, ()) = tokio::join!(
+        env.send(preflight.body(Default::default()).expect("a request")),
+        env.get("/digits/v1/models"),
+        async {
+            env.until(2, "awaited", |report| report.concurrency == 2).await;
+            env.gateway.set_routes(vec![route(2, vec![autoscaled(&[backend.address])])]);
+        }
+    );
+    assert_eq!([preflight.body, models.body], ["awake", "awake"]);
+}
