@@ -50,7 +50,8 @@ pub(super) fn encode_traffic(ctx: &ServerContext, encoder: &mut PrometheusEncode
         }
     }
 
-    let help = "Time to the first byte of a revision's responses.";
+    let help =
+        "Time to the first byte of a revision's responses, including the wait for a replica.";
     let mut family = encoder.histogram("runyard_deployment_first_byte_seconds", help);
     for (labels, counts) in &totals {
         family.add_histogram_without_sum(&labels.pairs(), &cumulative(counts.latency_ms()));
