@@ -1,15 +1,15 @@
-//! Counts the tokens that OpenAI completions and embeddings report, and times the first token of their streams.
+//! Counts the tokens that language models report, and times the first token of their streams.
 
 use std::time::Instant;
 
-use runyard_capture::openai::{self, TokenUsage};
+use runyard_capture::openai::{self, TokenUsage, UsageReader};
 use runyard_types::RequestCounts;
 use serde_json::Value;
 
 use crate::latency_buckets::{LATENCY_BUCKETS_MS, latency_bucket};
 
-/// The members in which servers report tokens.
-const USAGE_KEYS: [&str; 3] = ["\"prompt_tokens\"", "\"input_tokens\"", "\"timings\""];
+/// Parts of the members in which streams report tokens.
+const USAGE_KEYS: [&str; 3] = ["\"prompt_tokens\"", "put_tokens\"", "\"timings\""];
 
 /// A revision's completions since the gateway started.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -29,18 +29,18 @@ pub struct TokenCounts {
 #[derive(Debug, Default)]
 pub(crate) struct TokenMeter {
     first_token_at: Option<Instant>,
-    usage: Option<TokenUsage>,
+    pub(crate) reader: UsageReader,
 }
 
 impl TokenMeter {
-    /// Reads a whole answer, or a chunk of a stream. Most chunks need not be parsed.
-    pub(crate) fn read(&mut self, json: &[u8], is_stream: bool) {
+    /// Reads an event of a stream. Most need not be parsed.
+    pub(crate) fn read_event(&mut self, json: &[u8]) {
         let json = String::from_utf8_lossy(json);
-        let awaits_token = is_stream && self.first_token_at.is_none();
+        let awaits_token = self.first_token_at.is_none();
         if (awaits_token || USAGE_KEYS.iter().any(|key| json.contains(key)))
             && let Ok(document) = serde_json::from_str::<Value>(&json)
         {
-            self.usage = openai::usage(&document).or(self.usage);
+            self.reader.read_event(&document);
             if awaits_token && openai::has_output(&document) {
                 self.first_token_at = Some(Instant::now());
             }
@@ -49,12 +49,12 @@ impl TokenMeter {
 
     /// Returns the counts of this one answer.
     pub(crate) fn counts(&self) -> RequestCounts {
-        let TokenUsage { prompt, completion } = self.usage.unwrap_or_default();
+        let TokenUsage { prompt, completion } = self.reader.usage.unwrap_or_default();
         RequestCounts {
             requests: 1,
             prompt_tokens: prompt,
             completion_tokens: completion,
-            uncounted_answers: self.usage.is_none().into(),
+            uncounted_answers: self.reader.usage.is_none().into(),
         }
     }
 }

@@ -1,58 +1,30 @@
-//! Reads OpenAI's chat completions, text completions and Responses API, for capture, replay and the gateway's counts.
+//! Reads OpenAI's chat completions, text completions and Responses API, and Anthropic's messages, for capture,
+//! replay and the gateway's counts.
 //!
 //! A [`StreamAssembler`] gives a stream the form of an unstreamed answer, so the other functions, and
 //! `capture.drop`, treat both alike.
 
+mod messages;
 mod responses;
 mod stream;
 #[cfg(test)]
 mod tests;
+mod tokens;
 
 use serde_json::{Map, Value};
 
 pub use self::responses::{final_response, is_responses_path, uses_server_state};
 pub use self::stream::StreamAssembler;
+pub(crate) use self::tokens::reported_tokens;
+pub use self::tokens::{TokenUsage, UsageReader, reports_tokens, usage};
 
 /// The fields that hold what a model has generated. vLLM and llama.cpp add those for reasoning.
 const OUTPUT_FIELDS: [&str; 7] =
     ["content", "text", "reasoning", "reasoning_content", "refusal", "function_call", "tool_calls"];
 
-/// The numbers of tokens that a server reports for a request.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct TokenUsage {
-    pub prompt: u64,
-    pub completion: u64,
-}
-
-/// Returns whether a request's path asks for a completion, in any of the three APIs.
+/// Returns whether a request's path asks for a completion, in any of OpenAI's three APIs.
 pub fn is_completion_path(path: &str) -> bool {
     path.trim_end_matches('/').ends_with("/completions") || is_responses_path(path)
-}
-
-/// Returns whether the answer to a request for this path has token counts.
-pub fn reports_tokens(path: &str) -> bool {
-    is_completion_path(path) || path.trim_end_matches('/').ends_with("/embeddings")
-}
-
-/// Returns the token counts in an answer, or those so far in a stream's chunk.
-pub fn usage(document: &Value) -> Option<TokenUsage> {
-    if let [Some(prompt), completion] =
-        reported_tokens(final_response(document).unwrap_or(document))
-    {
-        // Embeddings have no completion.
-        return Some(TokenUsage { prompt, completion: completion.unwrap_or(0) });
-    }
-
-    // llama.cpp sends these even if the client has not asked for `usage`.
-    let count = |name: &str| document["timings"][name].as_u64();
-    let prompt = count("prompt_n")?.saturating_add(count("cache_n")?);
-    Some(TokenUsage { prompt, completion: count("predicted_n")? })
-}
-
-/// Returns the tokens of the prompt and of the completion in an answer's `usage`.
-pub(crate) fn reported_tokens(answer: &Value) -> [Option<u64>; 2] {
-    [["prompt_tokens", "input_tokens"], ["completion_tokens", "output_tokens"]]
-        .map(|names| names.into_iter().find_map(|name| answer["usage"][name].as_u64()))
 }
 
 /// Returns whether a stream's chunk has a generated token. The first often has only the role.
@@ -66,6 +38,9 @@ pub fn has_output(chunk: &Value) -> bool {
 pub fn content(answer: &Value) -> Option<Vec<Map<String, Value>>> {
     if is_response(answer) {
         return Some(vec![responses::content(answer)]);
+    }
+    if messages::is_message(answer) {
+        return Some(vec![messages::content(answer)]);
     }
 
     let choices = answer["choices"].as_array().filter(|choices| !choices.is_empty())?;
@@ -96,6 +71,8 @@ pub fn comparable(answer: &Value) -> Option<Value> {
 pub fn text_fields(answer: &Value) -> &'static [&'static str] {
     if is_response(answer) {
         &["output", "content", "summary", "text"]
+    } else if messages::is_message(answer) {
+        &["content", "text"]
     } else if answer["choices"][0]["message"].is_object() {
         &["choices", "message", "content"]
     } else {

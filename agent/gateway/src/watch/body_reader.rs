@@ -14,6 +14,8 @@ use crate::tokens::TokenMeter;
 
 /// The longest body, or line of a stream, that is read.
 const DOCUMENT_MAX: usize = 256 * 1024;
+/// How much of each end of a longer one is kept. Servers put the token counts before or after the data.
+const EDGE_BYTES: usize = 4 * 1024;
 const TOO_LARGE: &str = "larger than 256 KiB";
 /// Parts of the content types that hold one JSON document per line.
 const STREAM_TYPES: [&str; 3] = ["text/event-stream", "ndjson", "jsonl"];
@@ -31,7 +33,7 @@ pub(crate) struct BodyReader {
     is_stream: bool,
     /// The body so far, or in a stream the current line.
     document: Vec<u8>,
-    /// The current document is too large, and is not kept.
+    /// The current document is too large, so only its two ends are kept.
     is_skipping: bool,
     /// The rest of the body cannot be read.
     has_stopped: bool,
@@ -115,7 +117,7 @@ impl BodyReader {
     fn read_decoded(&mut self, data: &[u8]) {
         if !self.is_stream {
             self.append(data);
-            self.has_stopped = self.is_skipping;
+            self.has_stopped = self.is_skipping && self.tokens.is_none();
             return;
         }
         for part in data.split_inclusive(|byte| *byte == b'\n') {
@@ -127,27 +129,48 @@ impl BodyReader {
     }
 
     fn append(&mut self, data: &[u8]) {
-        if self.document.len() + data.len() > DOCUMENT_MAX {
-            (self.is_skipping, self.document) = (true, Vec::new());
-            self.mark_unreadable(TOO_LARGE);
-        } else if !self.is_skipping {
-            self.document.extend_from_slice(data);
+        if !self.is_skipping && self.document.len() + data.len() <= DOCUMENT_MAX {
+            return self.document.extend_from_slice(data);
         }
+        self.is_skipping = true;
+        self.mark_unreadable(TOO_LARGE);
+
+        let missing = EDGE_BYTES.saturating_sub(self.document.len());
+        let (start, rest) = data.split_at(missing.min(data.len()));
+        let end = &rest[rest.len().saturating_sub(EDGE_BYTES)..];
+        self.document.extend_from_slice(start);
+        let excess = (self.document.len() + end.len()).saturating_sub(2 * EDGE_BYTES);
+        if excess > 0 {
+            self.document.drain(EDGE_BYTES..EDGE_BYTES + excess);
+        }
+        self.document.extend_from_slice(end);
+        self.document.shrink_to(2 * EDGE_BYTES);
     }
 
     fn end_document(&mut self) {
+        if let Some(tokens) = &mut self.tokens
+            && (self.is_skipping || !self.is_stream)
+        {
+            tokens.reader.search(&self.document);
+        }
+        if std::mem::take(&mut self.is_skipping) {
+            return self.document.clear();
+        }
+
         let line = &self.document[..];
         let text = line.strip_prefix(b"data:").unwrap_or(line).trim_ascii();
         if self.is_stream {
-            let event = line.strip_prefix(b"event:");
-            self.has_error_event |= event.is_some_and(|name| name.trim_ascii() == b"error");
+            if let Some(event) = line.strip_prefix(b"event:") {
+                self.has_error_event |= event.trim_ascii() == b"error";
+                self.has_final_event |= event.trim_ascii() == b"message_stop";
+            }
             self.has_final_event |= text == b"[DONE]";
+            if let Some(tokens) = &mut self.tokens {
+                tokens.read_event(text);
+            }
         }
         if let Some(assembler) = self.assembler.as_mut().filter(|_| text.starts_with(b"{")) {
             assembler.push(text);
-        }
-        if let Some(tokens) = &mut self.tokens {
-            tokens.read(text, self.is_stream);
         }
 
         let has = |part: &[u8]| text.windows(part.len()).any(|window| window == part);
@@ -167,7 +190,6 @@ impl BodyReader {
         }
 
         self.document.clear();
-        self.is_skipping = false;
     }
 
     fn stop(&mut self, cause: &'static str) {
@@ -210,6 +232,22 @@ mod tests {
             let mut reader = BodyReader { is_stream: true, ..BodyReader::default() };
             reader.read(format!("data: {event}\n").as_bytes());
             assert_eq!((reader.has_final_event(), reader.has_error_event()), expected);
+        }
+    }
+
+    #[test]
+    fn tokens_are_found_at_either_end_of_a_large_answer() {
+        let usage = r#""usage":{"prompt_tokens":7}"#;
+        let data = format!(r#""data":[{}1]"#, "0.5,".repeat(DOCUMENT_MAX));
+        for body in [format!("{{{usage},{data}}}"), format!("{{{data},{usage}}}")] {
+            for (size, is_stream) in [(1_000, false), (9_000, true), (usize::MAX, false)] {
+                let tokens = Some(TokenMeter::default());
+                let mut reader = BodyReader { tokens, is_stream, ..BodyReader::default() };
+                body.as_bytes().chunks(size).for_each(|chunk| reader.read(chunk));
+                assert_eq!(reader.document.len(), 2 * EDGE_BYTES);
+                reader.finish(None);
+                assert_eq!(reader.tokens.expect("a meter").counts().prompt_tokens, 7);
+            }
         }
     }
 

@@ -52,3 +52,22 @@ async fn tokens_of_the_responses_api_are_counted() {
     let timed: u64 = tokens.first_token.iter().sum();
     assert_eq!((tokens.prompt_tokens, tokens.completion_tokens, timed), (7, 2, 1));
 }
+
+#[tokio::test]
+async fn tokens_of_anthropics_messages_and_of_reranking_are_counted() {
+    let messages = streaming(&[
+        r#"{"type":"message_start","message":{"usage":{"input_tokens":1,"cache_read_input_tokens":6}}}"#,
+        r#"{"type":"content_block_delta","index":0,"delta":{"text":"Hi"}}"#,
+        r#"{"type":"message_delta","delta":{},"usage":{"output_tokens":2}}"#,
+    ])
+    .await;
+    let reranker = Backend::saying(r#"{"usage":{"total_tokens":7},"results":[]}"#).await;
+    for (backend, path, expected) in
+        [(messages, "/digits/v1/messages", (7, 2)), (reranker, "/digits/v2/rerank", (7, 0))]
+    {
+        let env = Env::serving_one(revision(1, 1_000, &[backend.address])).await;
+        assert_eq!(env.post(path, "{}").await.status, 200);
+        let tokens = env.report(1).tokens;
+        assert_eq!((tokens.prompt_tokens, tokens.completion_tokens), expected);
+    }
+}

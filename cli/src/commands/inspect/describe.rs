@@ -25,6 +25,7 @@ pub(crate) use rollout::describe_alarm;
 pub(crate) use run_view::{RunView, describe_endpoints, short_commit};
 pub(crate) use serving::{DeploymentView, ModelView, describe_failed_rollout};
 pub(crate) use sweep::task_rows;
+pub(crate) use tokens::token_sum;
 pub(crate) use trigger::{short_ref, trigger_facts};
 
 use runyard_client::{Client, CommandContext};

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
 
+use super::messages::StreamedMessage;
 use super::{TokenUsage, final_response, outputs, usage};
 use crate::record::{BODY_BYTES_MAX, SkipReason};
 
@@ -21,6 +22,7 @@ pub struct StreamAssembler {
     usage: Option<TokenUsage>,
     /// The JSON of an answer of the Responses API, which arrives whole in the last event.
     response: Option<String>,
+    message: Option<StreamedMessage>,
     size: AnswerSize,
     failure: Option<SkipReason>,
 }
@@ -74,6 +76,9 @@ impl StreamAssembler {
     /// # Errors
     /// Fails with `Oversized`, or with `NotJson` if the stream was not a readable completion.
     pub fn finish(self) -> Result<String, SkipReason> {
+        if let Some(message) = self.message {
+            return Ok(message.finish().to_string());
+        }
         if self.choices.is_empty() {
             return self.response.ok_or(self.failure.unwrap_or(SkipReason::NotJson));
         }
@@ -92,6 +97,10 @@ impl StreamAssembler {
     fn add_chunk(&mut self, chunk: &Value) -> Option<()> {
         if let Some(response) = final_response(chunk) {
             self.size.0 += self.response.insert(response.to_string()).len();
+            return Some(());
+        }
+        if self.message.is_some() || chunk["type"] == "message_start" {
+            self.size.0 += self.message.get_or_insert_default().add(chunk)?;
             return Some(());
         }
 

@@ -123,3 +123,47 @@ fn stored_conversations_and_background_requests_use_server_state() {
     }
     assert!(!uses_server_state("/v1/responses", r#"{"conversation":null,"background":false}"#));
 }
+
+#[test]
+fn streamed_message_is_assembled_and_counted_only_at_its_end() {
+    let start = |index: u64, block: Value| json!({ "type": "content_block_start", "index": index, "content_block": block });
+    let part = |index: u64, delta: Value| json!({ "type": "content_block_delta", "index": index, "delta": delta });
+    let counts = json!({ "input_tokens": 1, "cache_read_input_tokens": 33, "output_tokens": 0 });
+    let events = [
+        json!({ "type": "message_start", "message": { "type": "message", "usage": counts } }),
+        start(0, json!({ "type": "text", "text": "" })),
+        part(0, json!({ "type": "text_delta", "text": "Can" })),
+        json!({ "type": "ping" }),
+        part(0, json!({ "type": "text_delta", "text": "berra" })),
+        start(1, json!({ "type": "tool_use", "id": "x", "name": "map" })),
+        part(1, json!({ "type": "input_json_delta", "partial_json": "{\"zoom\"" })),
+        part(1, json!({ "type": "input_json_delta", "partial_json": ": 2}" })),
+        json!({ "type": "message_delta", "delta": { "stop_reason": "tool_use" }, "usage": { "output_tokens": 5 } }),
+    ];
+    let mut reader = UsageReader::default();
+    for event in &events {
+        assert_eq!(reader.usage, None);
+        reader.read_event(event);
+    }
+
+    let answer = assemble(events).expect("an answer");
+    assert_eq!([reader.usage, usage(&answer)], [Some(TokenUsage { prompt: 34, completion: 5 }); 2]);
+    let call = json!({ "type": "tool_use", "name": "map", "input": { "zoom": 2 } });
+    let expected =
+        json!({ "content": "Canberra", "tool_calls": [call], "finish_reason": "tool_use" });
+    assert_eq!(comparable(&answer), Some(expected));
+}
+
+#[test]
+fn search_finds_only_reported_counts() {
+    for (json, expected) in [
+        (r#"{"usage" : {"total_tokens": 7}, "results": [{"usage": {}}, "#, Some((7, 0))),
+        (r#"1]}],"timings":{"cache_n":6,"prompt_n":1,"predicted_n":2}}"#, Some((7, 2))),
+        (r#"{"text":"\"usage\":{\"prompt_tokens\":7}","tokens":["usage"],"usage":null}"#, None),
+        (r#"{"usage":{"prompt_tokens":7"#, None),
+    ] {
+        let mut reader = UsageReader::default();
+        reader.search(json.as_bytes());
+        assert_eq!(reader.usage.map(|it| (it.prompt, it.completion)), expected, "{json}");
+    }
+}

@@ -15,8 +15,8 @@ pub(super) fn is_messages(name: &str, value: Json<'_>) -> bool {
 /// Returns a completion's content and token counts. Of several choices, none gets columns, because
 /// a rating does not say which one it is for.
 pub(super) fn answer_fields(answer: &str) -> Option<Fields> {
-    let answer = Some(answer)
-        .filter(|text| text.contains("\"choices\"") || text.contains("\"response\""))?;
+    let markers = ["\"choices\"", "\"response\"", "\"stop_reason\""];
+    let answer = Some(answer).filter(|text| markers.iter().any(|it| text.contains(it)))?;
     let answer: serde_json::Value = serde_json::from_str(answer).ok()?;
     let choices = openai::content(&answer)?;
 

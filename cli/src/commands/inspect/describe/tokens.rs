@@ -17,11 +17,7 @@ pub(super) fn render_tokens(
     let columns = ["REVISION", "ANSWERS", "PROMPT", "COMPLETION", "FIRST TOKEN"];
     let mut table = Table::new(columns.map(Column::new), "");
     for (number, stats) in rows {
-        let tokens = |sum: u64| match stats.uncounted_answers {
-            0 => Cell::new(sum),
-            _ if sum == 0 => Cell::new("unknown"),
-            _ => Cell::new(format!("over {sum}")),
-        };
+        let tokens = |sum: u64| token_sum(sum, stats.uncounted_answers);
         table.row([
             Cell::new(number),
             Cell::new(stats.answers),
@@ -40,6 +36,15 @@ pub(super) fn render_tokens(
         );
     }
     Some(text)
+}
+
+/// Shows a sum of tokens, which lacks the uncounted answers.
+pub(crate) fn token_sum(sum: u64, uncounted_answers: u64) -> Cell {
+    match (sum, uncounted_answers) {
+        (_, 0) => Cell::with_csv(sum, sum),
+        (0, _) => Cell::with_csv("unknown", sum),
+        _ => Cell::with_csv(format!("over {sum}"), sum),
+    }
 }
 
 /// Returns `None` if no answer was streamed.

@@ -8,6 +8,8 @@ use runyard_output::{Cell, Column, Printable, RenderOptions, Table, json_of, tim
 use runyard_proto::v1;
 use serde_json::Value;
 
+use crate::commands::inspect::describe::token_sum;
+
 #[derive(Debug)]
 pub(super) struct RequestsView {
     /// It has `requests`.
@@ -39,8 +41,8 @@ impl RequestsView {
         env.printer.note(&format!("From {from} to {to}."));
         if self.items().any(|item| item.uncounted_answers > 0) {
             env.printer.note(
-                "The tokens leave out the UNCOUNTED answers: streams without \
-                 `stream_options.include_usage` or that broke off, and answers over 256 KiB.",
+                "The tokens leave out the UNCOUNTED answers, whose server reported none. A stream \
+                 needs `stream_options.include_usage`, and must be read to its end.",
             );
         }
         Ok(())
@@ -106,9 +108,15 @@ impl Printable for RequestsView {
             };
             let mut cells =
                 self.grouping_keys(Cell::new(&item.project), key, Cell::new(model_name(item)));
-            let counts =
-                [item.requests, item.prompt_tokens, item.completion_tokens, item.uncounted_answers];
-            cells.extend(counts.map(|count| Cell::new(count.to_string())));
+            let (sums, uncounted) =
+                ([item.prompt_tokens, item.completion_tokens], item.uncounted_answers);
+            cells.push(Cell::new(item.requests));
+            cells.extend(sums.map(|sum| match (sums, uncounted) {
+                // No request had a path whose answers have tokens.
+                ([0, 0], 0) => Cell::with_csv("-", sum),
+                _ => token_sum(sum, uncounted),
+            }));
+            cells.push(Cell::new(uncounted));
             table.row(cells);
         }
         table
