@@ -123,7 +123,7 @@ fn route(state: &State, gateway: &Node, deployment: &Deployment) -> wire::Route 
     let project_keys = (state.project_keys(&deployment.project))
         .map(|key| wire::RouteKey { covers_project: true, ..route_key(key) });
     let adapters = (serving.or_else(|| deployment.live_revisions().last()).into_iter())
-        .flat_map(|revision| state.served_inputs(&deployment.project, revision));
+        .flat_map(|revision| adapters(state, deployment, revision));
 
     wire::Route {
         project: deployment.project.to_string(),
@@ -141,7 +141,7 @@ fn route(state: &State, gateway: &Node, deployment: &Deployment) -> wire::Route 
         open_on_loopback: !deployment.needs_key_on_loopback(),
         labels_require_key: deployment.labels_need_key(),
         keys: own_keys.chain(project_keys).collect(),
-        adapters: adapters.map(|(input, _)| input).collect(),
+        adapters: adapters.collect(),
         keys_disabled_index: deployment.keys_disabled_index,
         hosts: deployment.hosts().into_iter().cloned().collect(),
         gateways: project_gateways(state, &deployment.project).count() as u32,
@@ -153,6 +153,16 @@ fn route(state: &State, gateway: &Node, deployment: &Deployment) -> wire::Route 
         capture_json: json_unless_default(
             &state.recording_capture(&deployment.project, &deployment.name).map(|it| &it.settings),
         ),
+    }
+}
+
+fn adapters(state: &State, deployment: &Deployment, revision: &Revision) -> Vec<String> {
+    match &revision.spec.options.adapters {
+        Some(declared) => declared.iter().map(Name::to_string).collect(),
+        None => {
+            let inputs = state.served_inputs(&deployment.project, revision);
+            inputs.into_iter().map(|(input, _)| input).collect()
+        }
     }
 }
 

@@ -137,6 +137,10 @@ pub(crate) fn v9_feature(pipeline: &Pipeline) -> Option<&'static str> {
     if pipeline.stages.iter().any(|it| it.deploy().is_some_and(|deploy| deploy.is_public)) {
         return Some("`public`");
     }
+    let mut options = pipeline.stages.iter().filter_map(|it| Some(&it.deploy()?.options));
+    if options.any(|it| it.adapters.is_some() || it.traffic.served_name.is_some()) {
+        return Some("`adapters` or `served-name`");
+    }
     let mut ranges = pipeline.stages.iter().filter_map(|it| it.deploy()?.options.autoscale);
     if ranges.any(|it| it.stays_loaded()) {
         return Some("`scale-down-after: never`");

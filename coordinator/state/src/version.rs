@@ -256,6 +256,7 @@ pub(crate) const V8: u32 = 8;
 /// * A replica's attempt records that it listens only on loopback.
 /// * A deploy stage makes its deployment private or `public`. Disabling its keys does not open a private one.
 /// * A range of replicas can have `scale-down-after: never`.
+/// * A revision has its declared `adapters`, and its server's `served-name`.
 pub(crate) const V9: u32 = 9;
 
 /// The state version to which a leader raises an older state before it serves or runs controllers.

@@ -38,6 +38,10 @@ pub struct TrafficSettings {
     /// A POST or PATCH may be sent again although a replica may have read it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub retry_post: bool,
+    /// The `model` that the server expects, if that is not the deployment's name. JSON needs no
+    /// escapes for it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub served_name: Option<String>,
 }
 
 /// What gateways compare between a revision and its predecessor, in addition to errors.

@@ -265,7 +265,8 @@ impl SourceReader<'_> {
         }
 
         let options = &deploy.options;
-        let limits = TrafficSettings { hosts: Vec::new(), sticky_header: None, ..options.traffic };
+        let limits =
+            TrafficSettings { hosts: Vec::new(), sticky_header: None, ..options.traffic.clone() };
         sources.add(Declared, "`gateway`", &limits);
         sources.add(Declared, "`port` or `protocol`", &(deploy.port, deploy.protocol));
         sources.add(Declared, "`ready`", &(&deploy.ready.path, &options.ready_check));

@@ -76,7 +76,7 @@ assert_fields! { // Before you list a field, detect its use in `new_features.rs`
     pipeline::ScheduleDate { param days_before }
     pipeline::SelectedRows { count oldest newest }
     pipeline::ServingOptions { steps autoscale ready_check health_service traffic watch min_requests
-        replay max_changed_permille publish }
+        replay max_changed_permille publish adapters }
     pipeline::ShellHost { changes_bytes_max }
     pipeline::Sibling { of seed }
     pipeline::Stage { name kind needs condition run shell inputs evaluates test server examples overlap
@@ -106,7 +106,7 @@ assert_fields! { // Before you list a field, detect its use in `new_features.rs`
     types::QualityWatch { margin }
     types::Resources { gpu cpu memory constraints }
     types::TrafficSettings { hosts sticky_header timeout stream_timeout max_concurrency max_queue
-        queue_timeout retry_post }
+        queue_timeout retry_post served_name }
     types::VersionRange { min max }
     types::WatchSettings { latency first_byte feedback is_feedback_optional fields
         false_alarm_permille on_alarm cool_down warm_up quality drift }

@@ -3,6 +3,7 @@
 mod capture;
 mod extra_args;
 mod gateway;
+mod model_names;
 mod preset;
 mod publish;
 mod ready;
@@ -53,11 +54,16 @@ pub(crate) fn read_deploy(
     let traffic =
         fields.get("gateway").and_then(|node| gateway::read_gateway(cx, node)).unwrap_or_default();
 
-    let extra_args = read_preset_args(cx, fields);
+    let served_name =
+        fields.get("served-name").and_then(|node| model_names::read_served_name(cx, node));
+    let mut extra_args = read_preset_args(cx, fields);
     let preset = match fields.get("preset") {
         Some(node) => {
+            let name = served_name.as_deref().or(name.as_ref().map(DeploymentName::as_str))?;
+            // vLLM takes several names, and needs the one that gateways send.
+            extra_args.include_value("--served-model-name", name);
             let settings = PresetSettings {
-                name: name.as_ref()?,
+                name,
                 stage: &draft.stage,
                 protocol,
                 request_timeout: traffic.timeout,
@@ -118,6 +124,14 @@ pub(crate) fn read_deploy(
         reject_keys(cx, fields, &keys, "with `protocol: none`, which takes no requests");
     }
 
+    let adapters = if protocol == Protocol::Http {
+        let command = command.as_deref().unwrap_or_default();
+        model_names::read_adapters(cx, (node, fields), &draft.stage, command)
+    } else {
+        reject_keys(cx, fields, &["adapters", "served-name"], "without `protocol: http`");
+        None
+    };
+
     // A rollout of one plain canary step is stored in `canary`, as release 0.1.0 did, and any other
     // in `steps`.
     let canary = rollout.single_canary();
@@ -126,12 +140,13 @@ pub(crate) fn read_deploy(
         autoscale,
         ready_check: readiness.check,
         health_service: readiness.health_service,
-        traffic: TrafficSettings { sticky_header: rollout.sticky_header, ..traffic },
+        traffic: TrafficSettings { sticky_header: rollout.sticky_header, served_name, ..traffic },
         watch,
         min_requests: rollout.min_requests,
         replay: rollout.replay,
         max_changed_permille: rollout.max_changed_permille,
         publish: None,
+        adapters,
     };
     Some(Deploy {
         name: name?,

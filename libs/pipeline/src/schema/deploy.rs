@@ -54,6 +54,12 @@ schema_maps! {
         /// The server command, which must listen on `$HOST:$PORT`. Required unless there is
         /// `publish`, a `preset`, or an `image`, whose command is then the default.
         run: Option<String>,
+        /// The adapters that the server knows by name. A request to `/v1` selects one as
+        /// `DEPLOYMENT:ADAPTER`. Default: none.
+        adapters: Option<OneOrMany>,
+        /// The `model` that the server gets in requests to `/v1`, such as `Qwen/Qwen2.5-7B-Instruct`.
+        /// Default: the deployment's name.
+        served_name: Option<String>,
         /// A repeatable command that puts `$RUNYARD_MODEL` into service elsewhere, for each release
         /// and rollback. Only `tier`, `capture` and `watch` apply with it. Default: Runyard serves the model.
         publish: Option<PublishOr>,

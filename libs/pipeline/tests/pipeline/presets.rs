@@ -91,8 +91,10 @@ fn preset_follows_the_stage_unless_extra_arguments_override_it() {
         (
             fraction,
             "vllm, extra-args: [--gpu_memory_utilization=0.1, --served-model-name, e]",
-            "--gpu_memory_utilization=0.1 --served-model-name e",
+            "--gpu_memory_utilization=0.1 --served-model-name e d",
         ),
+        ("", "vllm, served-name: e", "--served-model-name e"),
+        ("", "vllm, extra-args: [--served_model_name=e, -q]", "--served-model-name e d -q"),
         ("resources: { gpu: 4 },", "vllm, extra-args: [-tp, 2]", "--served-model-name d -tp 2"),
         (
             "resources: { gpu: 8 },",

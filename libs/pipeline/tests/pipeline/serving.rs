@@ -150,6 +150,7 @@ fn traffic_settings_have_lower_case_names() {
         max_concurrency: Some(4),
         max_queue: Some(5),
         retry_post: true,
+        served_name: None,
     };
     assert_eq!(parsed.traffic, expected);
 }
@@ -177,6 +178,23 @@ fn replicas_that_never_scale_down_stay_loaded() {
         assert_eq!((parsed.replicas, found), (1, Some(stays_loaded)));
     }
     assert!(only(&deploy(&keys("always"))).contains("`scale-down-after`"));
+}
+
+#[test]
+fn only_declared_adapters_count_and_lora_flags_need_a_declaration() {
+    let file = |keys: &str| {
+        with_stages(&format!(
+            "  s: {{ inputs: {{ acme: 'model://a@1' }}, deploy: {{ name: d, model: m@1, {keys} }} }}\n"
+        ))
+    };
+    let count = |keys: &str| parsed_deploy(&file(keys)).options.adapters.map(|it| it.len());
+    let lora = "run: serve --lora-modules acme=inputs/acme";
+    assert_eq!(count("run: serve"), Some(0));
+    assert_eq!(count(&format!("{lora}, adapters: [acme]")), Some(1));
+    assert!(only(&file(lora)).contains("needs `adapters`"));
+
+    assert_eq!(options("served-name: Qwen/Q2.5").traffic.served_name.as_deref(), Some("Qwen/Q2.5"));
+    assert!(only(&deploy(r#"served-name: 'a"b'"#)).contains("invalid `served-name`"));
 }
 
 #[test]

@@ -29,6 +29,21 @@ impl ExtraArgs {
         attached.or_else(|| self.0.get(position + 1).map(String::as_str))
     }
 
+    /// Makes `value` one of the values of `flag`, if the arguments have that flag.
+    pub(super) fn include_value(&mut self, flag: &str, value: &str) {
+        let Some(position) = self.0.iter().rposition(|it| flag_name(it) == flag) else { return };
+        // The form with `=` takes only one value.
+        if let Some(attached) = self.0[position].split_once('=').map(|it| it.1.to_owned()) {
+            self.0[position] = flag.to_owned();
+            self.0.insert(position + 1, attached);
+        }
+        let values = || self.0[position + 1..].iter().take_while(|it| !it.starts_with('-'));
+        let end = position + 1 + values().count();
+        if !values().any(|it| it == value) {
+            self.0.insert(end, value.to_owned());
+        }
+    }
+
     /// Appends the arguments to a shell command, each as one literal word.
     pub(super) fn append_to(&self, command: &mut String) {
         for argument in &self.0 {

@@ -30,6 +30,7 @@ pub(super) fn read_gateway(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<
     Some(TrafficSettings {
         hosts: fields.get("hosts").map(|node| read_hosts(cx, node)).unwrap_or_default(),
         sticky_header: None,
+        served_name: None,
         timeout: read_duration(cx, fields, "timeout"),
         stream_timeout: read_duration(cx, fields, "stream-timeout"),
         max_concurrency,

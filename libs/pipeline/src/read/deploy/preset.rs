@@ -1,6 +1,6 @@
 //! Expands `preset:` into the command, port and readiness probe of a well-known model server.
 
-use runyard_types::{DeploymentName, DurationMs};
+use runyard_types::DurationMs;
 
 use super::extra_args::ExtraArgs;
 use super::vllm_flags::VllmFlags;
@@ -32,7 +32,8 @@ pub(super) struct PresetDefaults {
 /// The settings that a preset's command depends on.
 #[derive(Debug)]
 pub(super) struct PresetSettings<'a> {
-    pub(super) name: &'a DeploymentName,
+    /// The `model` that gateways send.
+    pub(super) name: &'a str,
     pub(super) stage: &'a Stage,
     pub(super) protocol: Protocol,
     /// The deployment's `gateway.timeout`.

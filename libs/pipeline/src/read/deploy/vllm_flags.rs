@@ -4,7 +4,6 @@
 //! replica's shell looks into it.
 
 use runyard_text::shell_quote_if_needed;
-use runyard_types::DeploymentName;
 
 use super::extra_args::ExtraArgs;
 use crate::model::Stage;
@@ -34,11 +33,10 @@ impl<'a> VllmFlags<'a> {
     }
 
     /// Returns the preset's flags as shell text, with a space before each.
-    pub(super) fn defaults(&self, name: &DeploymentName, stage: &Stage) -> String {
+    pub(super) fn defaults(&self, name: &str, stage: &Stage) -> String {
         let gpu = &stage.resources.gpu;
 
-        // A deployment's name has no character that is special to a shell.
-        let mut flags = self.unless_set("--served-model-name", name.as_str());
+        let mut flags = self.unless_set("--served-model-name", &shell_quote_if_needed(name));
         if gpu.count > 1 && !self.extra_args.has("-tp") {
             let size = self.tensor_parallel_size(gpu.count.into());
             flags += &self.unless_set("--tensor-parallel-size", &size);
