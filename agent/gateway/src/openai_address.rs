@@ -50,6 +50,11 @@ pub(crate) async fn route(
     table.check_has_routes()?;
     let key_project = table.keys.project_of(keys)?.map(ProjectName::as_str);
     let scope = ModelScope { table, keys, key_project, header_project: project_header(request) };
+    if key_project.is_none() && !table.entries().any(|entry| scope.admits(entry)) {
+        let error = "the API key is missing or invalid, and no model is served without one; see \
+                     `runyard deploy keys add`";
+        return Err(Refusal::new(StatusCode::UNAUTHORIZED, error));
+    }
     if request.method != Method::POST {
         return scope.describe(request).map(|it| OpenAiRequest::Answered(response::ok(&it)));
     }
@@ -70,8 +75,7 @@ pub(crate) async fn route(
     let (entry, adapter) = scope.find(&model.value)?;
     let (deployment, adapter) = (Arc::clone(&entry.deployment), adapter.cloned());
 
-    // vLLM knows the base model by the deployment's name, and an adapter by its own.
-    let served_name = adapter.as_deref().unwrap_or(deployment.name.as_str());
+    let served_name = adapter.as_deref().unwrap_or(&entry.served_name);
     if served_name != model.value {
         model.replace(&mut body.bytes, served_name);
         request.headers.insert(header::CONTENT_LENGTH, body.bytes.len().into());
@@ -100,7 +104,7 @@ impl ModelScope<'_> {
                 let known = entry.adapters.iter().find(|it| ***it == *name);
                 Some(known.ok_or_else(|| {
                     let deployment = &entry.deployment.name;
-                    not_found(format!("`{deployment}` has no `model://` input named `{name}`"))
+                    not_found(format!("`{deployment}` has no `{name}` among its `adapters`"))
                 })?)
             }
             _ => None,
@@ -111,6 +115,10 @@ impl ModelScope<'_> {
     fn contains(&self, entry: &RoutingEntry) -> bool {
         !entry.deployment.traffic_split().is_grpc_only
             && self.key_project.is_none_or(|project| entry.is_in(project))
+    }
+
+    fn admits(&self, entry: &RoutingEntry) -> bool {
+        entry.deployment.keys.load().admits(self.keys) && self.contains(entry)
     }
 
     /// Returns whether a name without a project selects the deployment.
@@ -148,11 +156,8 @@ impl ModelScope<'_> {
 
     fn models(&self) -> Vec<Value> {
         let mut models = Vec::new();
-        for entry in self.table.entries() {
-            let Deployment { name, project, keys, .. } = &*entry.deployment;
-            if !self.contains(entry) || !keys.load().admits(self.keys) {
-                continue;
-            }
+        for entry in self.table.entries().filter(|entry| self.admits(entry)) {
+            let Deployment { name, project, .. } = &*entry.deployment;
             let id = if self.has_plain_name(entry) {
                 name.to_string()
             } else {

@@ -76,8 +76,14 @@ impl Proxy {
         let body = ReplayableBody::new(body);
         let is_http1 = parts.version <= Version::HTTP_11;
         let awaits_continue = headers::contains(&parts.headers, &http::header::EXPECT);
+        let is_keyed_page =
+            headers::contains(&parts.headers, &http::header::ORIGIN) && self.has_valid_key(&parts);
 
         let mut response = self.answer(origin, parts, &body).await;
+        // A replica decides for its own responses.
+        if is_keyed_page && !response.headers().contains_key(headers::REVISION) {
+            response::allow_pages(&mut response);
+        }
         let is_upgraded = response.status() == StatusCode::SWITCHING_PROTOCOLS;
         if !is_http1 || is_upgraded || !body.has_unread_part() {
             return response;
@@ -97,6 +103,12 @@ impl Proxy {
                 .insert(http::header::CONNECTION, HeaderValue::from_static("close"));
         }
         response
+    }
+
+    fn has_valid_key(&self, request: &Parts) -> bool {
+        let table = self.routing_table.load();
+        let keys = table.keys.presented_in(request);
+        matches!(table.keys.project_of(&keys), Ok(Some(_)))
     }
 
     /// Answers the request or forwards it.

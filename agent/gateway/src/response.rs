@@ -35,6 +35,13 @@ pub(crate) fn redirect(location: HeaderValue) -> Response<ResponseBody> {
     response
 }
 
+/// Lets a web page of any origin read a response of the gateway's own, unless it has sent cookies.
+pub(crate) fn allow_pages(response: &mut Response<ResponseBody>) {
+    for name in [header::ACCESS_CONTROL_ALLOW_ORIGIN, header::ACCESS_CONTROL_EXPOSE_HEADERS] {
+        response.headers_mut().insert(name, HeaderValue::from_static("*"));
+    }
+}
+
 /// The form of error that a client understands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ErrorForm {

@@ -35,6 +35,8 @@ pub(crate) struct RoutingEntry {
     pub(crate) deployment: Arc<Deployment>,
     pub(crate) needs_project: bool,
     pub(crate) adapters: Vec<Arc<str>>,
+    /// The `model` that the server of the revision with the most traffic expects.
+    pub(crate) served_name: String,
     is_grpc: bool,
     is_grpc_default: bool,
     reserved_names: Vec<ReservedName>,
@@ -84,7 +86,10 @@ impl RoutingTable {
     }
 
     pub(crate) fn add(&mut self, route: &Route, deployment: &Arc<Deployment>) {
+        let main = route.revisions.iter().max_by_key(|revision| revision.weight_permille);
+        let own_name = main.and_then(|revision| revision.traffic.served_name.clone());
         let entry = Arc::new(RoutingEntry {
+            served_name: own_name.unwrap_or_else(|| route.deployment.to_string()),
             deployment: Arc::clone(deployment),
             needs_project: route.needs_project,
             adapters: route.adapters.iter().map(|name| name.as_str().into()).collect(),

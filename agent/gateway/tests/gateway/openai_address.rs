@@ -173,6 +173,30 @@ async fn key_sees_only_its_project_and_reaches_no_replica() {
 }
 
 #[tokio::test]
+async fn only_a_valid_key_lists_closed_models_and_lets_a_page_read_the_gateways_answers() {
+    let backend = server("chat").await;
+    let mut chat =
+        Route { requires_key: true, keys: vec![key("team", true)], ..named("chat", &backend) };
+    chat.revisions[0].traffic.served_name = Some("Qwen/Q".into());
+    let env = Env::serving(vec![chat]).await;
+
+    for (path, key, expected) in [
+        ("/v1/models", "ryk_team", (200, true)),
+        ("/v1/models/typo", "ryk_team", (404, true)),
+        ("/chat/", "ryk_team", (200, false)),
+        ("/v1/models", "sk-other", (401, false)),
+    ] {
+        let answer =
+            env.get_with(path, &[("origin", "https://a.example"), ("x-api-key", key)]).await;
+        let is_readable = answer.headers.contains_key("access-control-allow-origin");
+        assert_eq!((answer.status, is_readable), expected, "{path} {key}");
+    }
+
+    let (_, answer) = ask(&env, "ryk_team", "chat").await;
+    assert!(answer["body"].as_str().expect("text").contains(r#""model":"Qwen/Q""#), "{answer}");
+}
+
+#[tokio::test]
 async fn existing_routes_win_but_not_over_the_key_of_another_project() {
     let (ours, v1, hosted) = (server("ours").await, server("v1").await, server("hosted").await);
     let chat = Route { keys: vec![key("team", true)], ..named("chat@lab", &ours) };
