@@ -8,6 +8,7 @@
 //!
 //! Nothing is fsynced: an object torn by a crash fails verification and is fetched again.
 
+mod copies;
 mod erase;
 mod layouts;
 mod object;
@@ -75,9 +76,10 @@ pub struct BlobCache {
     writing_bytes: AtomicU64,
     /// The disk's free bytes at the last [`Self::trim`].
     free_bytes: AtomicU64,
-    /// These two may be locked while `state` is, but not the other way round.
+    /// These three may be locked while `state` is, but not the other way round.
     trees: Mutex<BTreeMap<Digest, trees::TreeSample>>,
     layouts: Mutex<Vec<layouts::IdleLayout>>,
+    copies: Mutex<Vec<copies::FileCopy>>,
     /// Set once a probe has shown that the cache's file system has no reflinks.
     pub(crate) lacks_reflinks: AtomicBool,
     /// Set if no stage has permission to write the objects.
@@ -137,6 +139,7 @@ impl BlobCache {
             free_bytes: AtomicU64::new(u64::MAX),
             trees: Mutex::default(),
             layouts: Mutex::default(),
+            copies: Mutex::default(),
             lacks_reflinks: AtomicBool::new(false),
             is_write_protected: AtomicBool::new(false),
         };
@@ -240,7 +243,8 @@ impl BlobCache {
 
     /// Returns the size in bytes of the objects that can be evicted, now or once they are written.
     pub fn idle_bytes(&self) -> u64 {
-        self.lock().idle_bytes() + self.writing_bytes.load(Ordering::Relaxed)
+        let copied_bytes: u64 = self.copies().iter().map(|copy| copy.bytes).sum();
+        self.lock().idle_bytes() + copied_bytes + self.writing_bytes.load(Ordering::Relaxed)
     }
 
     /// Returns the disk space that a download of the uncached `content` still needs.
@@ -342,10 +346,11 @@ impl BlobCache {
     /// that after releasing the lock.
     fn move_evicted_to_temp(
         &self,
-        _state: &MutexGuard<'_, BlobCacheState>,
+        state: &MutexGuard<'_, BlobCacheState>,
         evicted: Vec<Digest>,
     ) -> Vec<PathBuf> {
         let mut evicted_files = self.evict_layouts(&evicted);
+        evicted_files.extend(self.evict_copies(state));
         for id in evicted {
             let (path, temp) = (self.object_path(&id), self.temp_path());
             match fs::rename(&path, &temp) {

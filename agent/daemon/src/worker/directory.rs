@@ -148,7 +148,6 @@ fn remove(ctx: &WorkerContext, job: &WorkerHandle) {
     // They are released last, when the workspace's links to them are gone.
     let shared_files = job.take_shared_files();
     let shim = job.open_shim_dir(&ctx.paths);
-    let folder = job.folder(&ctx.paths);
     // The worker's unique name, under its key in the log.
     let uid = &job.unique_name;
     // Reuse directories only if the kernel cleared the worker's PID namespace, so that no process
@@ -182,6 +181,15 @@ fn remove(ctx: &WorkerContext, job: &WorkerHandle) {
         }
     }
 
+    let remove_folder = || remove_or_pool_folder(ctx, job, is_reusable);
+    match &shared_files {
+        Some(files) => files.remove_workspace(remove_folder),
+        None => remove_folder(),
+    }
+}
+
+fn remove_or_pool_folder(ctx: &WorkerContext, job: &WorkerHandle, is_reusable: bool) {
+    let (folder, uid) = (job.folder(&ctx.paths), &job.unique_name);
     tmp_link::remove(&folder);
     let is_pooled = match job.take_workspace_fingerprint() {
         Some(fingerprint) if is_reusable => {

@@ -61,10 +61,15 @@ impl<'a> TreePlacer<'a> {
         let stores = &self.ctx.stores;
         let new_shared = || Arc::new(SharedFiles::new(stores.files.clone()));
         let shared = self.shared.get_or_insert_with(new_shared).clone();
-        let Some(method) = self.method(tree, dest) else {
-            let free_bytes = self.evict_for(tree.bytes()).await?;
-            return self.copy(label, tree, dest, free_bytes / 2 >= tree.bytes()).await;
-        };
+        let method = self.method(tree, dest);
+        if method.is_none() {
+            let fits_twice = self.evict_for(tree.bytes()).await? / 2 >= tree.bytes();
+            // A replica copies from the cache, which then keeps that copy for its next start.
+            let is_replica = self.job.spec().serve.is_some() && !self.job.is_private_server();
+            if !(is_replica && fits_twice) {
+                return self.copy(label, tree, dest, fits_twice).await;
+            }
+        }
 
         // The worker that holds the lock has a timeout of its own.
         let waiting = self.job.stall_timer.pause();
@@ -78,8 +83,10 @@ impl<'a> TreePlacer<'a> {
         drop(download_lock);
 
         let layer = match method {
-            SharingMethod::Reflinks => None,
-            SharingMethod::Overlay => Some(self.layer().map_err(|it| fetch_failure(label, &it))?),
+            Some(SharingMethod::Reflinks) | None => None,
+            Some(SharingMethod::Overlay) => {
+                Some(self.layer().map_err(|it| fetch_failure(label, &it))?)
+            }
         };
         let scope = self.job.spec().image.is_empty().then(|| ReuseScope {
             project: self.job.key.attempt.task.project.to_string(),

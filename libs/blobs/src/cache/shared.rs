@@ -10,11 +10,12 @@ use std::time::Duration;
 use fs_err as fs;
 use runyard_types::Digest;
 
+use super::copies::FileCopy;
 use super::state::ObjectTimes;
 use super::{BlobCache, CacheError, ObjectWriter, PlacedLayout, content_id, unlink};
 use crate::chunk::ChunkRef;
 use crate::files::{PlaceholderLayer, reflink_file};
-use crate::tree::ContentRef;
+use crate::tree::{ContentRef, FileEntry};
 
 const DIGEST_BYTES: usize = 32;
 /// An object is verified again after this long, since a disk can corrupt it without a trace.
@@ -30,6 +31,7 @@ pub struct SharedFiles {
     cache: Arc<BlobCache>,
     ids: Mutex<HashSet<Digest>>,
     layouts: Mutex<Vec<PlacedLayout>>,
+    copies: Mutex<Vec<FileCopy>>,
     /// The cache's count of lost shares before the first object was taken.
     lost_shares: u64,
 }
@@ -41,7 +43,13 @@ impl SharedFiles {
         state.next_use_ms();
         let lost_shares = state.lost_shares;
         drop(state);
-        Self { cache, ids: Mutex::default(), layouts: Mutex::default(), lost_shares }
+        Self {
+            cache,
+            ids: Mutex::default(),
+            layouts: Mutex::default(),
+            copies: Mutex::default(),
+            lost_shares,
+        }
     }
 
     /// Takes the objects again that [`Self::save`] listed in `list`, if it exists.
@@ -66,6 +74,21 @@ impl SharedFiles {
         for layout in self.layouts().drain(..) {
             self.cache.keep_layout(&layout, self.ids().clone(), self.lost_shares);
         }
+    }
+
+    /// Runs `remove`, which deletes the workspace. Its unchanged copies are kept for later workspaces, and
+    /// the objects stay verified although their links go.
+    pub fn remove_workspace(&self, remove: impl FnOnce()) {
+        let copies = std::mem::take(&mut *self.copies());
+        for copy in copies.iter().filter_map(|copy| copy.move_to(&self.cache.temp_path())) {
+            self.cache.copies().push(copy);
+        }
+        let ids: Vec<Digest> = self.ids().iter().copied().collect();
+        self.cache.change_links(&ids, remove);
+    }
+
+    fn copies(&self) -> MutexGuard<'_, Vec<FileCopy>> {
+        self.copies.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn layouts(&self) -> MutexGuard<'_, Vec<PlacedLayout>> {
@@ -112,32 +135,35 @@ impl SharedFiles {
         ids.contains(&id) || self.cache.lock().share(&id).is_some() && ids.insert(id)
     }
 
-    /// Gives the empty file `dest` a `content` that has been taken: as a placeholder of `layer`, or
-    /// without one as a reflink.
+    /// Gives `dest`, the empty `file` below `root`, its content, which has been taken: as a placeholder of
+    /// `layer`, or without one as a reflink or a copy.
     pub(crate) fn place(
         &self,
-        content: &ContentRef,
+        file: &FileEntry,
         mut dest: &std::fs::File,
+        root: &Path,
         layer: Option<&PlaceholderLayer>,
     ) -> io::Result<()> {
-        if content.size == 0 {
+        if file.chunks.size == 0 {
             return Ok(());
         }
 
-        let id = content_id(content);
+        let id = content_id(&file.chunks);
         let object = self.cache.object_path(&id);
-        let attached = layer
-            .map(|layer| self.cache.link_object(&id, || layer.attach(dest, &object, content.size)));
-        let is_shared = match attached {
-            // Thousands of files are equal, which in practice are small ones.
-            Some(Err(error)) if error.kind() == ErrorKind::TooManyLinks => false,
-            Some(attached) => attached.map(|()| true)?,
-            None => reflink_file(fs::File::open(&object)?.file(), dest).is_ok(),
+        let Some(layer) = layer else {
+            if reflink_file(fs::File::open(&object)?.file(), dest).is_err() {
+                let copy = self.cache.copy_object(file, dest, root)?;
+                self.copies().extend(copy);
+            }
+            return Ok(());
         };
-        if !is_shared {
-            io::copy(&mut fs::File::open(&object)?, &mut dest)?;
+        match self.cache.change_links(&[id], || layer.attach(dest, &object, file.chunks.size)) {
+            // Thousands of files are equal, which in practice are small ones.
+            Err(error) if error.kind() == ErrorKind::TooManyLinks => {
+                io::copy(&mut fs::File::open(&object)?, &mut dest).map(drop)
+            }
+            attached => attached,
         }
-        Ok(())
     }
 
     fn ids(&self) -> MutexGuard<'_, HashSet<Digest>> {
@@ -152,22 +178,25 @@ impl BlobCache {
         self.is_write_protected.store(true, Ordering::Relaxed);
     }
 
-    /// Runs `link`, which sets the object's change time, and keeps the object verified if it was.
-    fn link_object(&self, id: &Digest, link: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+    /// Runs `change`, which adds or removes links to the objects and so sets their change times. Those
+    /// that were verified until then stay so.
+    fn change_links<T>(&self, ids: &[Digest], change: impl FnOnce() -> T) -> T {
         if self.is_write_protected.load(Ordering::Relaxed) {
-            return link();
+            return change();
         }
 
-        let path = self.object_path(id);
-        let times = || ObjectTimes::of(&std::fs::metadata(&path).ok()?);
-        let verification = self.lock().verification(id);
-        let is_verified = verification.is_some_and(|(verified, _)| times() == Some(verified));
-        link()?;
-        if is_verified {
-            let linked = times();
-            self.lock().set_verified(id, linked);
+        let times = |id: &Digest| ObjectTimes::of(&std::fs::metadata(self.object_path(id)).ok()?);
+        let if_verified = |id: &Digest| {
+            let (verified, _) = self.lock().verification(id)?;
+            (times(id) == Some(verified)).then_some((*id, verified.modified))
+        };
+        let verified: Vec<_> = ids.iter().filter_map(if_verified).collect();
+        let result = change();
+        for (id, modified) in verified {
+            let changed = times(&id).filter(|times| times.modified == modified);
+            self.lock().set_verified(&id, changed);
         }
-        Ok(())
+        result
     }
 
     /// Marks `content` as used, and verifies it if a workspace would have to. Returns whether it is
@@ -315,8 +344,28 @@ mod tests {
         let path = cache.object_path(&file.id);
 
         change_keeping_mtime(&path, &[0; 1_000]).expect("writes");
-        cache.link_object(&file.id, || fs::hard_link(&path, cache.temp_path())).expect("links");
+        cache.change_links(&[file.id], || fs::hard_link(&path, cache.temp_path())).expect("links");
         assert!(!next().take_cached(&file, &|_| ()) && cache.bytes() == 0);
+    }
+
+    #[test]
+    fn removal_of_a_workspace_keeps_an_object_verified_but_hides_no_write() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let cache = BlobCache::open(dir.path(), LIMIT).expect("opens");
+        let next = || SharedFiles::new(cache.clone());
+        let file = download(&next(), 1, 1_000);
+        let path = cache.object_path(&file.id);
+        let read = || fs::read(&path).expect("reads");
+
+        for is_written in [false, false, true] {
+            let replica = next();
+            assert!(replica.take_cached(&file, &|_| panic!("it was read again")));
+            if is_written {
+                change_keeping_mtime(&path, &[0; 1_000]).expect("writes");
+            }
+            replica.remove_workspace(|| change_keeping_mtime(&path, &read()).expect("writes"));
+        }
+        assert!(!next().take_cached(&file, &|_| ()));
     }
 
     #[test]
@@ -327,7 +376,7 @@ mod tests {
         let file = download(&next(), 1, 1_000);
         let set_ctime = || change_keeping_mtime(&cache.object_path(&file.id), &noise(1, 1_000));
 
-        cache.link_object(&file.id, set_ctime).expect("writes");
+        cache.change_links(&[file.id], set_ctime).expect("writes");
         assert!(next().take_cached(&file, &|_| panic!("it was read again")));
         cache.assume_write_protected();
         set_ctime().expect("writes");

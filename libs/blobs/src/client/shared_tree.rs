@@ -82,7 +82,7 @@ impl<'t> SharedTree<'t> {
     }
 
     /// Creates the downloaded tree in `dest`. Its files become placeholders of `layer`, or without one
-    /// reflinks. With a `scope`, the placeholders may come from and go to [`SharedFiles::keep_layouts`].
+    /// reflinks or copies. With a `scope`, the placeholders may come from and go to [`SharedFiles::keep_layouts`].
     /// Fails like [`Downloader::fetch_tree`].
     pub async fn place(
         self,
@@ -152,7 +152,7 @@ impl<'t> SharedTree<'t> {
                 let owned =
                     owner.map_or(Ok(()), |(user, group)| fchown(&created, Some(user), Some(group)));
                 let placed =
-                    owned.and_then(|()| shared.place(&file.chunks, &created, layer.as_ref()));
+                    owned.and_then(|()| shared.place(file, &created, root.path(), layer.as_ref()));
                 placed.map_err(|error| create_error(&root, &file.path, error))
             };
             blocking(move || files.iter().try_for_each(place)).await??;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use runyard_blobs::cache::SharedFiles;
 use runyard_blobs::client::{FetchCounter, FetchCounts, ReuseScope, SharedTree};
-use runyard_blobs::files::{PlaceholderLayer, RootDir};
+use runyard_blobs::files::{PlaceholderLayer, RootDir, reflink_file};
 use runyard_blobs::{BlobCache, Downloader, TransferProgress, TreeListing, Uploader};
 use tokio_util::sync::CancellationToken;
 
@@ -211,4 +211,35 @@ async fn placeholders_are_reused_only_if_the_stage_left_them_unchanged() {
     assert!(!contents(&node.at("cache/tmp")).is_empty());
     node.cache.erase(&[tree.files[0].chunks.id].into());
     assert!(contents(&node.at("cache/tmp")).is_empty(), "links keep erased data");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn copy_is_reused_only_if_the_replica_left_it_unchanged() {
+    let node = Node::with_limit(1 << 30).await;
+    let weights = noise(1, 2 << 20);
+    write(&node.at("from"), "weights", &weights);
+    let source = std::fs::File::open(node.at("from/weights")).expect("opens");
+    if reflink_file(&source, &std::fs::File::create(node.at("probe")).expect("creates")).is_ok() {
+        return runyard_harness::skip("the file system has reflinks");
+    }
+    let tree = node.publish(node.uploader()).await;
+    let (space, file) = (node.at("space"), node.at("space/weights"));
+
+    let mut previous = None;
+    for (is_reused, is_written) in [(false, false), (true, true), (false, false)] {
+        let (shared, _) = node.share(&tree, &space, /* layer */ None).await;
+        assert!(fs_err::read(&file).expect("reads") == weights);
+        // The open file keeps its inode's number from being used again.
+        let opened = std::fs::File::open(&file).expect("opens");
+        let inode = opened.metadata().expect("exists").ino();
+        let is_same = previous.replace((inode, opened)).is_some_and(|(other, _)| other == inode);
+        if is_written {
+            fs_err::write(&file, vec![0; weights.len()]).expect("writes");
+        }
+        shared.remove_workspace(|| fs_err::remove_dir_all(&space).expect("removes"));
+        assert_eq!(is_same, is_reused);
+    }
+
+    node.cache.prune(u64::MAX, 0, /* dry_run */ false);
+    assert!(contents(&node.at("cache/tmp")).is_empty(), "the copy goes with its object");
 }
