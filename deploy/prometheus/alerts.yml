@@ -147,7 +147,7 @@ groups:
           remedy: "Run `runyard why {{ $labels.deployment }}` to see the cause."
       # A crash loop alternates between down and degraded.
       - alert: RunyardDeploymentUnhealthy
-        expr: max by (project, deployment) (runyard_deployment_health{health="healthy"}) == 0
+        expr: max by (project, deployment) (runyard_deployment_health{health=~"healthy|asleep|waiting"}) == 0
         for: 15m
         labels: { severity: warning }
         annotations:

@@ -46,6 +46,8 @@ pub(crate) struct DowntimeMeter {
     /// Adds up across the short uptimes of a crash loop.
     pub(crate) down_ms: u64,
     pub(crate) up_ms: u64,
+    /// How long a deployment that scales to zero has been waiting for a replica.
+    pub(crate) waited_ms: u64,
     /// The current downtime began with a requested stop, and nothing has gone wrong since.
     pub(crate) is_planned: bool,
     /// A replica has been ready in the current uptime.

@@ -22,19 +22,28 @@ impl v1::Run {
 }
 
 impl v1::Deployment {
-    /// Returns the health if that is bad, or else `alarm` if the serving revision has raised one.
-    pub fn describe_problem(&self) -> Option<&str> {
-        if !self.health.is_empty() && self.health != DeploymentHealth::Healthy {
-            return Some(&self.health);
+    /// Returns the first that applies of a bad health, `alarm` if the serving revision has raised one, and
+    /// `asleep` or `waiting`.
+    pub fn describe_condition(&self) -> Option<&str> {
+        let health = Some(self.health.as_str()).filter(|health| !health.is_empty());
+        let alarm = self.serving().and_then(|it| it.alarm.as_ref()).map(|_| "alarm");
+        match DeploymentHealth::parse(&self.health) {
+            Some(DeploymentHealth::Healthy) => alarm,
+            _ if self.is_asleep_or_waiting() => alarm.or(health),
+            _ => health.or(alarm),
         }
-        self.serving()?.alarm.as_ref().map(|_| "alarm")
+    }
+
+    /// Returns whether requests wait for a replica, or would, and nothing is wrong.
+    pub fn is_asleep_or_waiting(&self) -> bool {
+        self.health == DeploymentHealth::Asleep || self.health == DeploymentHealth::Waiting
     }
 
     /// Returns the value of `status`. Only the leader's observation makes a deployment healthy, and
     /// it cannot observe a published one.
     pub fn describe_status(&self) -> &str {
-        if let Some(problem) = self.describe_problem() {
-            problem
+        if let Some(condition) = self.describe_condition() {
+            condition
         } else if self.state != RevisionState::Serving {
             &self.state
         } else if self.published {
@@ -55,7 +64,7 @@ impl v1::Deployment {
         };
         let notes = [
             (!self.pins.is_empty(), "pinned"),
-            (serving.is_some_and(is_short), "lacks replicas"),
+            (serving.is_some_and(is_short) && !self.is_asleep_or_waiting(), "lacks replicas"),
             (self.waiting_release.is_some(), "a release waits"),
             (rollout.is_some_and(|rollout| rollout.awaits_approval), "waits for approval"),
             (rollout.is_some_and(|rollout| !rollout.held_reason.is_empty()), "waits for evidence"),
@@ -98,6 +107,8 @@ mod tests {
         assert_eq!(deployment.describe_status(), "published");
         deployment.state = "canary".into();
         assert_eq!(deployment.describe_status(), "canary");
+        deployment.health = "asleep".into();
+        assert_eq!(deployment.describe_status(), "asleep");
         deployment.revisions[0].alarm = Some(Default::default());
         assert_eq!(deployment.describe_status(), "alarm");
         deployment.health = "failing".into();

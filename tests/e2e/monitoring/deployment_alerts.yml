@@ -11,6 +11,10 @@ tests:
         values: 0x3 1x3 0x13
       - series: 'runyard_deployment_health{instance="a",project="p",deployment="degraded",health="healthy"}'
         values: 0x21
+      - series: 'runyard_deployment_health{instance="a",project="p",deployment="asleep",health="healthy"}'
+        values: 0x21
+      - series: 'runyard_deployment_health{instance="a",project="p",deployment="asleep",health="asleep"}'
+        values: 1x21
     promql_expr_test:
       - expr: 'count by (alertname, deployment) (ALERTS{alertname=~"RunyardDeployment.*",alertstate="firing"})'
         eval_time: 7m

@@ -82,7 +82,13 @@ const TONE_LOOKUPS: &[fn(&str) -> Option<Tone>] = tone_lookups! {
         Warm => Held,
         Retired => Muted,
     }
-    DeploymentHealth { Healthy => Good, Degraded => Warning, Down => Bad, Failing => Bad }
+    DeploymentHealth {
+        Healthy => Good,
+        Degraded => Warning,
+        Down | Failing => Bad,
+        Asleep => Muted,
+        Waiting => Waiting,
+    }
     Liveness { Ready => Good, Lost => Bad, Unreachable => Waiting, Joined => Muted }
     EligibilityStatus { Open => Good, Cordoned | Draining | Drained => Held }
     MaintenanceState { Draining => Held, Planned | Away => Muted }

@@ -256,7 +256,7 @@ struct TaskExplanation {
     last_lines: Vec<String>,
     /// Number of other tasks in the stage to which this explanation applies.
     similar_tasks: usize,
-    /// What is wrong with a deployment: its health, or an alarm.
+    /// A deployment's health unless it is healthy, or its alarm.
     problem: String,
 }
 

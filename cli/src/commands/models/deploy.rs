@@ -256,7 +256,7 @@ impl ListItem for v1::Deployment {
                 Cell::new(&deployment.name),
                 state_cell(
                     &deployment.state,
-                    deployment.describe_problem().unwrap_or_default(),
+                    deployment.describe_condition().unwrap_or_default(),
                     &deployment.describe_status_notes().join(", "),
                 ),
                 Cell::new(match deployment.serving_revision {

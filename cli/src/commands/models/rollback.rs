@@ -102,7 +102,9 @@ fn describe_rollback(before: &v1::Deployment, after: &v1::Deployment) -> String 
     };
 
     let is_nothing_serving = serving == 0;
-    let meanwhile = if is_nothing_serving || serving == restarted.number {
+    let meanwhile = if after.is_asleep_or_waiting() {
+        "requests wait until it is ready".to_owned()
+    } else if is_nothing_serving || serving == restarted.number {
         "no requests are served until it is ready".to_owned()
     } else {
         format!("revision {serving} keeps serving until it is ready")
@@ -173,6 +175,10 @@ mod tests {
         assert_eq!(
             describe_rollback(&before, &beside),
             "rolling shop back to model shop@1 (commit 01234567): its replicas are no longer running, so it restarts as revision 3; revision 2 keeps serving until it is ready"
+        );
+        let waiting = v1::Deployment { health: "waiting".into(), ..beside };
+        assert!(
+            describe_rollback(&before, &waiting).ends_with("; requests wait until it is ready")
         );
         // Revision 1 was stopped to free capacity for revision 2.
         let before = deployment(0, &[(1, "retired"), (2, "starting")]);

@@ -1,9 +1,9 @@
-//! Decides whether a deployment is healthy, degraded, failing or down. Everything that shows or
-//! reports its health gets it from here.
+//! Decides whether a deployment is healthy, asleep, waiting, degraded, failing or down. Everything that
+//! shows or reports its health gets it from here.
 
 use runyard_proto::agent::{RecentAnswers, RevisionReport};
 use runyard_state::State;
-use runyard_state::entity::{Deployment, Liveness, Node, Revision, Task};
+use runyard_state::entity::{Deployment, Liveness, Node, Revision, RevisionState, Task, TaskState};
 use runyard_support::truncate_with_ellipsis;
 use runyard_types::states::DeploymentHealth;
 use runyard_types::{Cause, DurationMs, FrozenText, Outcome, Protocol};
@@ -14,7 +14,7 @@ use crate::soft_state::LeaderSoftState;
 
 /// How long a new leader waits for the first report of a gateway.
 const FIRST_REPORT_MS: u64 = 15_000;
-/// How long a starting replica may wait for a node.
+/// How long a starting replica may wait for a node, unless it is above `min`.
 const PLACEMENT_TIME: DurationMs = DurationMs(30_000);
 /// The fewest failed requests that outweigh a ready replica.
 const FAILURES_MIN: u64 = 3;
@@ -47,6 +47,10 @@ pub(super) struct HealthObservation {
     /// Replicas are missing, but none has failed or is late.
     pub(super) is_starting: bool,
     scales_to_zero: bool,
+    /// A new revision has yet to take requests.
+    awaits_rollout: bool,
+    /// A replica is placed, of any revision that is wanted now.
+    has_placed_replica: bool,
     lacks_gateway: bool,
     /// Of all revisions that requests can reach.
     answers: Vec<RecentAnswers>,
@@ -78,7 +82,7 @@ pub fn current_health(
     };
 
     let mut verdict = observation.verdict();
-    if verdict.health == DeploymentHealth::Healthy && deployment.open_outage().is_some() {
+    if !verdict.health.is_problem() && deployment.open_outage().is_some() {
         verdict.health = DeploymentHealth::Degraded;
         let key = (deployment.project.clone(), deployment.name.clone());
         let failing_revision =
@@ -90,10 +94,7 @@ pub fn current_health(
     }
     // Once its clients have given up, a broken server has no recent failures.
     let HealthObservation { successes, server_errors, .. } = observation;
-    if verdict.health == DeploymentHealth::Healthy
-        && successes == 0
-        && server_errors >= FAILURES_MIN
-    {
+    if !verdict.health.is_problem() && successes == 0 && server_errors >= FAILURES_MIN {
         verdict.health = DeploymentHealth::Failing;
         verdict.reason +=
             &format!("; no request has succeeded, and {server_errors} got a server error");
@@ -122,6 +123,11 @@ impl HealthObservation {
         !self.has_served_request() && failed >= FAILURES_MIN
     }
 
+    /// Returns whether the deployment has no ready replica only because it scales to zero.
+    pub(super) fn is_cold(&self) -> bool {
+        self.scales_to_zero && self.ready == 0 && self.faults.is_empty() && !self.lacks_gateway
+    }
+
     pub(super) fn verdict(&self) -> HealthVerdict {
         let Self { usable, ready, wanted, .. } = *self;
         let from_gateway = self.sum(|it| it.unanswered) + self.sum(|it| it.unavailable);
@@ -129,20 +135,31 @@ impl HealthObservation {
         let total = failed + self.sum(|it| it.served);
 
         let fails_requests = failed > 0 && failed * 100 >= total * FAILED_PERCENT_MIN;
-        let is_cold = self.scales_to_zero && ready == 0 && self.faults.is_empty();
-        let answers_nothing = usable == 0 || self.fails_every_request();
-        let health = if self.lacks_gateway || !is_cold && answers_nothing {
+        let is_cold = self.is_cold();
+        let is_asleep = is_cold && wanted == 0 && !self.awaits_rollout;
+        let answers_nothing = if is_cold {
+            // Refusals beside served requests were for overload, before the replicas stopped.
+            self.sum(|it| it.unavailable) > 0 && !self.has_served_request()
+        } else {
+            usable == 0 || self.fails_every_request()
+        };
+        let health = if self.lacks_gateway || answers_nothing {
             DeploymentHealth::Down
         } else if fails_requests || !self.faults.is_empty() {
             DeploymentHealth::Degraded
+        } else if is_asleep {
+            DeploymentHealth::Asleep
+        } else if is_cold {
+            DeploymentHealth::Waiting
         } else {
             DeploymentHealth::Healthy
         };
 
         let mut parts = vec![match (is_cold, wanted) {
             _ if self.lacks_gateway => FrozenText::NoGateway.to_string(),
-            (true, 0) => "scaled to zero".to_owned(),
-            (true, _) => "starting from zero".to_owned(),
+            _ if is_asleep => "scaled to zero".to_owned(),
+            (true, _) if self.has_placed_replica => "starting from zero".to_owned(),
+            (true, _) => "a replica waits for its turn".to_owned(),
             (false, 0) => "no revision is serving".to_owned(),
             (false, _) => format!("{}/{wanted} replicas ready", ready.min(wanted)),
         }];
@@ -167,22 +184,33 @@ pub(super) fn observe(
     }
 
     let Deployment { project, name, .. } = deployment;
-    let Some(serving) = deployment.serving_revision() else {
-        let has_served = deployment.current_revisions().iter().any(|it| it.state.has_served());
-        let is_starting = is_recreating(state, now, deployment);
-        return has_served.then(|| HealthObservation {
-            has_requested_stop: is_starting,
-            is_starting,
-            ..HealthObservation::default()
-        });
+    let reports_of = |revision: &Revision| {
+        soft_state.current_reports(state, &(project.clone(), name.clone(), revision.number))
     };
-
+    let scales_to_zero = |it: &Revision| it.autoscale().is_some_and(|rule| rule.min == 0);
+    let starting = deployment.rolling_revision().filter(|it| it.state == RevisionState::Starting);
     let mut seen = HealthObservation {
-        serving_revision: Some(serving.number),
-        wanted: serving.wanted_replicas() as usize,
-        scales_to_zero: serving.autoscale().is_some_and(|rule| rule.min == 0),
+        awaits_rollout: starting.is_some(),
+        has_placed_replica: deployment.serving_revision().into_iter().chain(starting).any(|it| {
+            state.replicas(project, name, it.number).any(|task| task.state == TaskState::Active)
+        }),
         ..HealthObservation::default()
     };
+    // Requests may have waited for the new revision in vain.
+    seen.answers.extend(starting.into_iter().flat_map(reports_of).filter_map(|it| it.recent));
+
+    let Some(serving) = deployment.serving_revision() else {
+        let successor = starting_successor(state, now, deployment);
+        seen.scales_to_zero = successor.is_some_and(scales_to_zero);
+        seen.is_starting = successor.is_some_and(|it| !deployment.is_restart(it));
+        seen.has_requested_stop = seen.is_starting;
+        let has_served = deployment.current_revisions().iter().any(|it| it.state.has_served());
+        return has_served.then_some(seen);
+    };
+
+    seen.serving_revision = Some(serving.number);
+    seen.wanted = serving.wanted_replicas() as usize;
+    seen.scales_to_zero = scales_to_zero(serving);
     let takes_requests = serving.spec.protocol != Protocol::None;
     let is_usable = |revision: &&Revision| {
         revision.number == serving.number
@@ -191,8 +219,7 @@ pub(super) fn observe(
     };
 
     for revision in deployment.live_revisions().filter(is_usable) {
-        let key = (project.clone(), name.clone(), revision.number);
-        let reports = soft_state.current_reports(state, &key);
+        let reports = reports_of(revision);
         let replicas = state.replicas(project, name, revision.number).map(|task| &**task);
         let (ready, missing): (Vec<&Task>, Vec<&Task>) =
             replicas.filter(|task| revision.wants_replica(task)).partition(|task| {
@@ -245,8 +272,15 @@ pub fn is_ready(revision: &Revision, replica: &Task, reports: &[RevisionReport])
 /// Returns whether a replica that is not ready has not failed, and still has time to start.
 fn is_starting(state: &State, now: DurationMs, revision: &Revision, replica: &Task) -> bool {
     let live = replica.attempts.last().filter(|last| last.outcome.is_none());
-    let limit = if live.is_some() { revision.spec.ready_within } else { PLACEMENT_TIME };
-    let has_time = replica.queued_at.is_some_and(|at| time_since(now, state, at) < limit);
+    let position = revision.position_of(replica.replica_index());
+    let takes_turns = revision.autoscale().is_some_and(|rule| position >= rule.min);
+    let has_time = if takes_turns {
+        // The wait for a turn does not count.
+        live.is_none_or(|live| live.allocation_time(state.clock, now) < revision.spec.ready_within)
+    } else {
+        let limit = if live.is_some() { revision.spec.ready_within } else { PLACEMENT_TIME };
+        replica.queued_at.is_some_and(|at| time_since(now, state, at) < limit)
+    };
 
     (replica.failures, replica.errors) == (0, 0)
         && live
@@ -255,10 +289,13 @@ fn is_starting(state: &State, now: DurationMs, revision: &Revision, replica: &Ta
         && unreachable_node(state, replica).is_none()
 }
 
-/// Returns whether the serving revision was stopped for a rollout that is going well so far.
-fn is_recreating(state: &State, now: DurationMs, deployment: &Deployment) -> bool {
-    let rolling = deployment.rolling_revision().filter(|it| !deployment.is_restart(it));
-    deployment.stopped_for_capacity.and(rolling).is_some_and(|rolling| {
+/// Returns the revision for which the serving one was stopped, if its start is going well so far.
+fn starting_successor<'a>(
+    state: &State,
+    now: DurationMs,
+    deployment: &'a Deployment,
+) -> Option<&'a Revision> {
+    deployment.stopped_for_capacity.and(deployment.rolling_revision()).filter(|rolling| {
         let mut replicas = state.replicas(&deployment.project, &deployment.name, rolling.number);
         replicas.any(|replica| is_starting(state, now, rolling, replica))
     })

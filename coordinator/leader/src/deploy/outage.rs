@@ -23,7 +23,13 @@ const RELAPSE_UP_MS_MAX: u64 = 5 * 60_000;
 const STEP_MS_MAX: u64 = 5_000;
 
 impl DowntimeMeter {
-    fn record(&mut self, seen: &HealthObservation, is_down: bool, now: DurationMs) -> Self {
+    fn record(
+        &mut self,
+        seen: &HealthObservation,
+        health: DeploymentHealth,
+        now: DurationMs,
+    ) -> Self {
+        let is_down = health == DeploymentHealth::Down;
         let previous = self.observed_at.replace(now).unwrap_or(now);
         let step_ms = now.0.saturating_sub(previous.0).min(STEP_MS_MAX);
         self.is_planned =
@@ -35,6 +41,8 @@ impl DowntimeMeter {
             self.failing_revision = None;
         }
 
+        let is_waiting = seen.is_cold() && (is_down || health == DeploymentHealth::Waiting);
+        self.waited_ms = if is_waiting { self.waited_ms + step_ms } else { 0 };
         if is_down {
             self.down_ms += if self.is_planned { 0 } else { step_ms };
             self.up_ms = 0;
@@ -69,10 +77,11 @@ pub(super) fn report_command(
         if deployment.open_outage().is_none() && meter.up_ms >= UP_MS {
             meter.failing_revision = None;
         }
-        meter.record(&observation, is_down, now)
+        meter.record(&observation, health, now)
     });
     let is_due = match deployment.open_outage() {
-        None => is_down && meter.down_ms >= DOWN_MS,
+        // Once a request has failed for a wait, the whole wait counts as downtime.
+        None => is_down && meter.down_ms.max(meter.waited_ms) >= DOWN_MS,
         // A broken deployment that scales to zero has not recovered.
         Some(outage) => {
             (meter.has_been_usable

@@ -118,6 +118,17 @@ named_enum! {
         Down = "down",
         /// It is ready, but the serving revision has only ever answered with server errors.
         Failing = "failing",
+        /// It has scaled to zero, and the next request starts it.
+        Asleep = "asleep",
+        /// It scales to zero, and a replica waits for its turn or starts. No request has failed for that.
+        Waiting = "waiting",
+    }
+}
+
+impl DeploymentHealth {
+    /// Returns whether something is wrong.
+    pub const fn is_problem(self) -> bool {
+        matches!(self, Self::Degraded | Self::Down | Self::Failing)
     }
 }
 

@@ -46,7 +46,7 @@ fn every_state_keeps_its_name() {
         "waiting pending live replaced rolled_back rejected superseded stopped staged"
     );
     assert_names!(RevisionState, "starting canary serving warm retired rolled_back failed");
-    assert_names!(DeploymentHealth, "healthy degraded down failing");
+    assert_names!(DeploymentHealth, "healthy degraded down failing asleep waiting");
     assert_names!(ReplayOutcome, "running passed failed inconclusive skipped interrupted");
     assert_names!(AlarmKind, "gateway quality drift replaced_model");
     assert_names!(Liveness, "joined ready unreachable lost");

@@ -11,6 +11,10 @@ pub(crate) fn state_with_health(state: &str, health: &str) -> (Tone, String) {
         Some(DeploymentHealth::Down | DeploymentHealth::Failing) => {
             (tone(health), health.to_owned())
         }
+        Some(DeploymentHealth::Asleep | DeploymentHealth::Waiting) => match state {
+            "serving" => (tone(health), health.to_owned()),
+            _ => (tone(state), format!("{state}, {health}")),
+        },
         Some(DeploymentHealth::Degraded) | None => (Tone::Warning, format!("{state}, {health}")),
     }
 }

@@ -249,7 +249,7 @@ impl Printable for DeploymentView {
             .map(|(alarm, at_ms)| format!("{alarm} ({})", age(options.now_ms, at_ms)));
         let (state_tone, state) = health::state_with_health(
             &deployment.state,
-            deployment.describe_problem().unwrap_or_default(),
+            deployment.describe_condition().unwrap_or_default(),
         );
 
         let mut fields = vec![

@@ -42,7 +42,9 @@ fn check_deployment(deployment: &v1::Deployment) -> Option<HostCheck> {
     let finding = format!("{name} is {health}: {health_reason}");
     let remedy = format!("see `runyard why {name}`");
     match DeploymentHealth::parse(health) {
-        Some(DeploymentHealth::Healthy) => None,
+        Some(DeploymentHealth::Healthy | DeploymentHealth::Asleep | DeploymentHealth::Waiting) => {
+            None
+        }
         Some(DeploymentHealth::Down) => Some(HostCheck::fail(CHECK, finding, remedy)),
         Some(DeploymentHealth::Degraded | DeploymentHealth::Failing) | None => {
             Some(HostCheck::warn(CHECK, finding, remedy))

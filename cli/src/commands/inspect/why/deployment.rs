@@ -15,6 +15,9 @@ pub(super) fn explain(deployment: &v1::Deployment) -> TaskExplanation {
         Some(serving) if deployment.health == DeploymentHealth::Down => {
             format!("{} should be serving", label(serving))
         }
+        Some(serving) if deployment.is_asleep_or_waiting() => {
+            format!("{} is {}", label(serving), deployment.health)
+        }
         Some(serving) if deployment.published => format!("{} was published", label(serving)),
         Some(serving) => {
             let ready = serving.replicas.iter().filter(|replica| replica.ready).count();
@@ -53,7 +56,7 @@ pub(super) fn explain(deployment: &v1::Deployment) -> TaskExplanation {
         next: format!("runyard deploy get {}", deployment.name),
         ..Default::default()
     };
-    let problem = deployment.describe_problem().unwrap_or_default().to_owned();
+    let problem = deployment.describe_condition().unwrap_or_default().to_owned();
     TaskExplanation { response, problem, ..Default::default() }
 }
 

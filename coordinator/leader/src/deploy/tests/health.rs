@@ -4,7 +4,9 @@ use runyard_proto::agent::RecentAnswers;
 use runyard_state::entity::Liveness;
 use runyard_state::{Command, DeploymentAction, ReportOutage, SetLiveness};
 use runyard_types::Cause;
-use runyard_types::states::DeploymentHealth::{self, Degraded, Down, Failing, Healthy};
+use runyard_types::states::DeploymentHealth::{
+    self, Asleep, Degraded, Down, Failing, Healthy, Waiting,
+};
 
 use super::fleet::Fleet;
 use crate::deploy::health::{HealthVerdict, current_health};
@@ -199,9 +201,9 @@ fn first_start_and_new_leader_give_no_verdict() {
 fn cold_start_is_no_outage_until_it_fails_and_scaling_to_zero_is_no_recovery() {
     let mut fleet = serving(FROM_ZERO);
     fleet.run_for(40);
-    assert_health(&fleet, Healthy, "scaled to zero");
+    assert_health(&fleet, Asleep, "scaled to zero");
     probe_for(&mut fleet, 50, false);
-    assert_health(&fleet, Healthy, "starting from zero");
+    assert_health(&fleet, Waiting, "starting from zero");
     assert_eq!(reported(&fleet), [0, 0]);
 
     fleet.end(fleet.running(1).remove(0).0, Cause::Failure);
@@ -253,7 +255,7 @@ fn planned_stop_on_one_gpu_is_down_but_no_outage_until_the_replica_crashes() {
 }
 
 #[test]
-fn scaling_to_zero_hides_no_lack_of_capacity_or_of_a_gateway() {
+fn sleeping_model_is_down_only_without_a_gateway_or_once_a_request_has_waited_in_vain() {
     let mut fleet = serving(FROM_ZERO);
     fleet.run_for(20);
     fleet.soft_state = LeaderSoftState::with_clock(|| 60_000);
@@ -262,7 +264,37 @@ fn scaling_to_zero_hides_no_lack_of_capacity_or_of_a_gateway() {
     fleet.soft_state = super::session();
     fleet.env.wall_step_ms = 1_000;
     fleet.drain("n1", None);
-    probe_for(&mut fleet, 65, true);
-    assert_health(&fleet, Down, "replica 0 waits for a node");
+    probe_for(&mut fleet, 120, true);
+    assert_health(&fleet, Waiting, "a replica waits for its turn");
+    assert_eq!(reported(&fleet), [0, 0]);
+
+    let recent = Some(RecentAnswers { unavailable: 1, ..RecentAnswers::default() });
+    fleet.tamper = Box::new(move |report| report.recent = recent);
+    fleet.run_for(1);
+    assert_health(&fleet, Down, "1/1 recent requests failed");
     assert_eq!(reported(&fleet), [1, 0]);
+}
+
+#[test]
+fn min_that_cannot_be_met_is_down_without_any_request() {
+    let mut fleet = serving("replicas: { min: 1, max: 2, target-concurrency: 1 }");
+    fleet.drain("n1", None);
+    fleet.end(fleet.running(1).remove(0).0, Cause::Error);
+    fleet.run_for(65);
+
+    assert_health(&fleet, Down, "0/1 replicas ready");
+    assert_eq!(reported(&fleet), [1, 0]);
+}
+
+#[test]
+fn release_of_a_sleeping_model_on_one_gpu_is_waiting() {
+    let mut fleet = Fleet::with_gpus(&[1]);
+    fleet.deploy("server", FROM_ZERO);
+    fleet.run_for(20);
+
+    fleet.submit("new", FROM_ZERO);
+    probe_for(&mut fleet, 60, false);
+
+    assert_health(&fleet, Waiting, "starting from zero");
+    assert_eq!(reported(&fleet), [0, 0]);
 }

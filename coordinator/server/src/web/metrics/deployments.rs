@@ -148,8 +148,7 @@ pub(super) fn encode_replicas(ctx: &ServerContext, state: &State, encoder: &mut 
 }
 
 pub(super) fn encode_health(ctx: &ServerContext, state: &State, encoder: &mut PrometheusEncoder) {
-    let help =
-        "1 for a deployment's health, and 0 for the others: healthy, degraded, failing or down.";
+    let help = "1 for a deployment's health, and 0 for the others: healthy, asleep, waiting, degraded, failing or down.";
     let mut family = encoder.gauge("runyard_deployment_health", help);
     let now = ctx.replicated.elapsed(state);
     for deployment in state.deployments.values() {

@@ -27,7 +27,7 @@ export function Revisions({ deployment }: { deployment: Deployment }) {
       title: "Revision",
       render: ({ number }) => <a href={hrefWith({ revision: number })}><span class="swatch" style={{ background: `var(${revisionColor(number)})` }} /> <b>{number}</b></a>,
     },
-    { key: "state", title: "State", render: (it) => <StateBadge state={deployment.health === "down" && it.state === "serving" ? "down" : it.state} /> },
+    { key: "state", title: "State", render: (it) => <StateBadge state={["down", "asleep", "waiting"].includes(deployment.health) && it.state === "serving" ? deployment.health : it.state} /> },
     { key: "model", title: "Model", render: (it) => <ModelLink revision={it} /> },
     { key: "traffic", title: "Traffic", numeric: true, render: (it) => `${it.weight_permille / 10}%` },
     { key: "requests", title: "Requests", numeric: true, render: (it) => <RequestCount revision={it} /> },

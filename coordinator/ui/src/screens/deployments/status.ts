@@ -10,7 +10,7 @@ export function hasGatewayTraffic({ published, protocol }: Deployment): boolean 
 }
 
 export function isUnhealthy({ health }: Deployment): boolean {
-  return Boolean(health) && health !== "healthy";
+  return Boolean(health) && !["healthy", "asleep", "waiting"].includes(health);
 }
 
 function rolloutProblem({ number, failure }: Revision): string {
