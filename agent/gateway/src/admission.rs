@@ -221,7 +221,7 @@ async fn wait_for_slot(
         (slots.enqueue(shortage, queued_at), slots.queue_len() == 1)
     };
     let Some(ticket) = ticket else { return end_hold(revision, tried).ok_or(shortage) };
-    let _dequeue_on_drop = QueueGuard { revision, ticket };
+    let guard = QueueGuard { revision, ticket, is_abandoned: true };
     if is_first && shortage == SlotShortage::Starting {
         deployment.notify_changed();
     }
@@ -244,6 +244,7 @@ async fn wait_for_slot(
 
     loop {
         if let Ok(result) = tokio::time::timeout(limit, &mut acquired).await {
+            guard.leave();
             return result;
         }
 
@@ -256,7 +257,9 @@ async fn wait_for_slot(
             wait_limit(revision, SlotShortage::Busy).saturating_sub(since_hold)
         };
         if is_canary || limit.is_zero() {
-            return end_hold(revision, tried).ok_or(shortage);
+            let slot = end_hold(revision, tried);
+            guard.leave();
+            return slot.ok_or(shortage);
         }
     }
 }
@@ -289,10 +292,25 @@ fn is_eligible(split: &TrafficSplit, number: u32, selection: RevisionSelection) 
 struct QueueGuard<'a> {
     revision: &'a Revision,
     ticket: QueueTicket,
+    /// The client has given up.
+    is_abandoned: bool,
+}
+
+impl QueueGuard<'_> {
+    fn leave(mut self) {
+        self.is_abandoned = false;
+        drop(self);
+    }
 }
 
 impl Drop for QueueGuard<'_> {
     fn drop(&mut self) {
-        self.revision.slots().dequeue(self.ticket, Instant::now());
+        let now = Instant::now();
+        self.revision.slots().dequeue(self.ticket, now);
+        // Most clients time out before the gateway does, and their requests have failed too.
+        let is_starting = self.revision.slots().is_starting();
+        if self.is_abandoned && is_starting {
+            self.revision.answers().at(now).unavailable += 1;
+        }
     }
 }

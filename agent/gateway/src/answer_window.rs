@@ -15,7 +15,8 @@ pub struct RecentAnswers {
     pub server_errors: u32,
     /// The gateway's 502 or 504: the replica gave no response.
     pub unanswered: u32,
-    /// The gateway's 503: no replica was ready, or all were full.
+    /// The gateway's 503: no replica was ready, or all were full. Also a client that gave up waiting for a
+    /// replica to start.
     pub unavailable: u32,
 }
 
