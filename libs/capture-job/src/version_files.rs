@@ -179,7 +179,7 @@ impl<'a> VersionFiles<'a> {
         }
         for request in requests {
             for file in &request.files {
-                self.files.write(&file.path(request.time), file.bytes.to_vec())?;
+                self.files.write(&request.file_path(file), file.bytes.to_vec())?;
             }
         }
         self.labelled +=

@@ -44,11 +44,10 @@ pub fn file_span(name: &str) -> Option<TimeSpan> {
     Some(TimeSpan { first_ms: next_time()?, last_ms: next_time()? })
 }
 
-/// Names a file that was uploaded at `time_ms`. Such paths sort by time.
-pub(crate) fn upload_path(time_ms: u64, bytes: &[u8]) -> String {
+/// Names a file that was uploaded at `time_ms`, without its extension. Such paths sort by time.
+pub(crate) fn upload_stem(time_ms: u64, bytes: &[u8]) -> String {
     let time = timestamp(time_ms).strftime("%Y-%m-%d/%H%M%S%.3f");
-    let extension = runyard_tables::media_extension(bytes).unwrap_or("bin");
-    format!("{UPLOADS_FOLDER}/{time}-{}.{extension}", &blake3::hash(bytes).to_hex()[..16])
+    format!("{UPLOADS_FOLDER}/{time}-{}", &blake3::hash(bytes).to_hex()[..16])
 }
 
 /// Returns the time in the path of an uploaded file, and `None` for any other file.

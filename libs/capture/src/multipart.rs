@@ -11,7 +11,7 @@ const PARTS_MAX: usize = 1_000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FormPart<'a> {
     pub name: &'a str,
-    pub has_file_name: bool,
+    pub file_name: Option<&'a str>,
     pub content: &'a [u8],
 }
 
@@ -52,9 +52,8 @@ fn read_part(part: &[u8]) -> Option<FormPart<'_>> {
         let (header, value) = line.valid().split_once(':')?;
         header.eq_ignore_ascii_case("content-disposition").then_some(value)
     })?;
-    let has_file_name =
-        ["filename", "filename*"].iter().any(|it| parameter(disposition, it).is_some());
-    Some(FormPart { name: parameter(disposition, "name")?, has_file_name, content: &content[4..] })
+    let file_name = ["filename*", "filename"].iter().find_map(|it| parameter(disposition, it));
+    Some(FormPart { name: parameter(disposition, "name")?, file_name, content: &content[4..] })
 }
 
 /// Returns a parameter's value without its quotes. Forms write a quote inside a value as `%22`.
@@ -85,7 +84,7 @@ mod tests {
 
         let found = parts(FORM, "b").expect("a form");
         let found: Vec<_> =
-            found.iter().map(|it| (it.name, it.has_file_name, it.content)).collect();
+            found.iter().map(|it| (it.name, it.file_name.is_some(), it.content)).collect();
         let expected: [(_, _, &[u8]); 3] =
             [("model", false, b"chat"), ("a;b", true, b"\x89\r\n\r\n-b"), ("empty", false, b"")];
         assert_eq!(found, expected);

@@ -55,7 +55,7 @@ pub(crate) fn rows_of(record: &RequestRecord, key: Option<&str>) -> Vec<Fields> 
     });
 
     if !record.files.is_empty() {
-        let paths: Vec<String> = record.files.iter().map(|file| file.path(record.time)).collect();
+        let paths: Vec<String> = record.files.iter().map(|file| record.file_path(file)).collect();
         for row in &mut rows {
             row.push((columns::REQUEST_FILES.to_owned(), Value::Text(paths.join(" "))));
         }

@@ -10,6 +10,7 @@ import hashlib
 import json
 import mimetypes
 import os
+import re
 import socket
 import threading
 import uuid
@@ -35,6 +36,12 @@ _SIGNATURES = {
     b"OggS": ".ogg",
     b"ID3": ".mp3",
 }
+# The types that `mimetypes` knows only on some hosts, or only by older names.
+_TYPES = {".m4a": "audio/mp4", ".opus": "audio/ogg", ".weba": "audio/webm", ".dcm": "application/dicom"}
+_TYPES.update({f".{name}": f"image/{name}" for name in ("avif", "bmp", "heic", "heif", "webp")})
+_TYPES.update({f".{name}": f"audio/{name}" for name in ("aac", "flac", "ogg", "wav")})
+# How each container declares a video track. Browsers record sound in them too.
+_VIDEO_TRACKS = {"video/mp4": rb"hdlr.{8}vide", "video/webm": rb"V_(VP[89]|AV1|MPEG)"}
 
 
 class NoAnswer(Exception):
@@ -64,10 +71,13 @@ def post_form(path: str, fields: dict[str, Any]) -> Any:
 def post_file(path: str, file: str | Path, field: str = "file", fields: dict[str, Any] | None = None) -> Any:
     """Uploads `file` as the form field `field`, with any further `fields`."""
     boundary = uuid.uuid4().hex
-    kind = mimetypes.guess_type(str(file))[0] or "application/octet-stream"
+    content = Path(file).read_bytes()
+    kind = _TYPES.get(Path(file).suffix.lower()) or mimetypes.guess_type(str(file))[0] or "application/octet-stream"
+    if kind in _VIDEO_TRACKS and not re.search(_VIDEO_TRACKS[kind], content, re.DOTALL):
+        kind = kind.replace("video", "audio")
     parts = [(f'name="{_quote(name)}"', str(value).encode()) for name, value in (fields or {}).items()]
     header = f'name="{_quote(field)}"; filename="{_quote(Path(file).name)}"\r\nContent-Type: {kind}'
-    parts.append((header, Path(file).read_bytes()))
+    parts.append((header, content))
     body = b"".join(f"--{boundary}\r\nContent-Disposition: form-data; {head}\r\n\r\n".encode() + data + b"\r\n" for head, data in parts)
     return post(path, body + f"--{boundary}--\r\n".encode(), f"multipart/form-data; boundary={boundary}")
 

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use runyard_tables::media_extension;
+use runyard_tables::{file_extension, media_extension};
 use runyard_types::Digest;
 use serde_json::Value as Json;
 
@@ -47,10 +47,11 @@ fn media_value(reader: &ExampleReader<'_>, json: &Json) -> Result<Option<Value>,
     let Some(map) = json.as_object().filter(|map| map.len() == 2) else { return Ok(None) };
     match (map.get("bytes"), map.get("path")) {
         (Some(Json::String(text)), Some(path)) => {
-            let named = path.as_str().and_then(|it| Path::new(it).extension()?.to_str());
+            let path = path.as_str().unwrap_or_default();
+            let named = Path::new(path).extension().and_then(|it| it.to_str());
             let named = named.filter(|it| it.len() < 10 && it.chars().all(char::is_alphanumeric));
             let bytes = decode(text);
-            store(reader, &bytes, media_extension(&bytes).or(named).unwrap_or("bin")).map(Some)
+            store(reader, &bytes, file_extension(&bytes, path).or(named).unwrap_or("bin")).map(Some)
         }
         (Some(Json::Null), Some(Json::String(path))) => Ok(Some(Value::Text(path.clone()))),
         _ => Ok(None),

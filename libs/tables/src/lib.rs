@@ -37,7 +37,7 @@ pub use file_kind::{FileKind, LeftOutReason, TableFormat, without_compression_su
 pub use input::{Purpose, ReadOptions};
 pub use json_value::scan::is_plain_decimal;
 pub use json_value::{CellBuffer, Json, NotJson, write_string as write_json_string};
-pub use media::media_extension;
+pub use media::{file_extension, media_extension};
 pub use names::{find_column, fold_name};
 pub use partitions::{Partition, partitions};
 pub use preview::{TablePreview, preview};

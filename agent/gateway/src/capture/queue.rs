@@ -15,7 +15,8 @@ use crate::route::Route;
 
 const QUEUED_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// The memory of the uploads that are to be kept. It is apart, so that files cannot crowd out rows.
-const UPLOAD_MEMORY_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// A burst must fit, because an upload stays here until its answer has ended, and never waits for the disk.
+const UPLOAD_MEMORY_BYTES_MAX: usize = 512 * 1024 * 1024;
 /// Labels have their own limit, so that a flood of requests cannot keep them out.
 const QUEUED_LABELS_MAX: usize = 256;
 /// Ratings may use only part of `QUEUED_LABELS_MAX`, so that they cannot crowd out labels.

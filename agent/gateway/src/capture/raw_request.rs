@@ -39,10 +39,12 @@ pub(super) struct RawBody {
 }
 
 impl RawRequest {
-    /// Returns about how much memory the request takes.
+    /// Returns about how much memory the request takes, without a kept upload, which has its own limit.
     pub(super) fn memory_bytes(&self) -> usize {
         let RequestRecord { request_id, method, path, .. } = &self.record;
-        let bodies = [Some(&self.body), self.answer.as_ref()].into_iter().flatten();
+        let has_upload = self.upload.as_ref().is_some_and(|upload| upload.bytes.is_some());
+        let bodies =
+            [(!has_upload).then_some(&self.body), self.answer.as_ref()].into_iter().flatten();
         let bodies: usize = bodies.map(|body| body.bytes.capacity() + body.coding.len()).sum();
         size_of::<Self>() + request_id.len() + method.len() + path.len() + bodies
     }

@@ -64,7 +64,7 @@ pub(super) struct Spool {
     folder: PathBuf,
     id: String,
     last_sequence: u64,
-    bytes_max: u64,
+    pub(super) bytes_max: u64,
     /// The size of the deployment's other spools, which count towards `bytes_max` too.
     pub(super) sibling_bytes: u64,
     /// Since when the routes no longer name this spool.

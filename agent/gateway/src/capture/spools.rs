@@ -19,8 +19,9 @@ use tokio::sync::Notify;
 use super::spool::{SegmentUpload, Spool, SpoolName, UploadResult};
 
 const FOLDER: &str = "capture";
-/// Size limit of all spools of one deployment.
-const SPOOL_BYTES_MAX: u64 = 256 * 1024 * 1024;
+/// The bounds of [`CaptureSpools::bytes_max`]. A restarted gateway reads all that is spooled.
+const SPOOL_BYTES_MIN: u64 = 256 << 20;
+const SPOOL_BYTES_MAX: u64 = 4 << 30;
 
 /// The records that wait for their upload. Methods that are not async may wait for the disk.
 #[derive(Debug)]
@@ -91,8 +92,8 @@ impl CaptureSpools {
         for folder in self.subfolders() {
             match Spool::stored_settings(&folder) {
                 Ok((name, settings)) => {
-                    spools
-                        .insert(name.clone(), Spool::open(folder, name, settings, SPOOL_BYTES_MAX));
+                    let bytes_max = self.bytes_max();
+                    spools.insert(name.clone(), Spool::open(folder, name, settings, bytes_max));
                 }
                 Err(error) => tracing::warn!(%error, "failed to read a capture spool's settings"),
             }
@@ -119,9 +120,8 @@ impl CaptureSpools {
             match spools.get_mut(&name) {
                 Some(spool) => spool.resume(settings),
                 None => {
-                    let folder = self.folder_of(&name);
-                    spools
-                        .insert(name.clone(), Spool::open(folder, name, settings, SPOOL_BYTES_MAX));
+                    let (folder, bytes_max) = (self.folder_of(&name), self.bytes_max());
+                    spools.insert(name.clone(), Spool::open(folder, name, settings, bytes_max));
                 }
             }
         }
@@ -129,7 +129,9 @@ impl CaptureSpools {
 
     /// Expires records, wakes the daemon if an upload is due, and deletes the finished spools.
     pub(super) fn maintain(&self, now: Instant, wall_time: TimestampMs) {
+        let bytes_max = self.bytes_max();
         self.lock().retain(|name, spool| {
+            spool.bytes_max = bytes_max;
             spool.maintain(now, wall_time);
             let is_finished = spool.is_finished(now);
             if is_finished {
@@ -143,6 +145,13 @@ impl CaptureSpools {
 
     pub(super) fn lock(&self) -> MutexGuard<'_, BTreeMap<SpoolName, Spool>> {
         self.spools.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the size limit of all spools of one deployment: half of the disk's free space.
+    fn bytes_max(&self) -> u64 {
+        let disk = self.folder.ancestors().find_map(|folder| rustix::fs::statvfs(folder).ok());
+        let free_bytes = disk.map_or(0, |disk| disk.f_bavail.saturating_mul(disk.f_frsize));
+        (free_bytes / 2).clamp(SPOOL_BYTES_MIN, SPOOL_BYTES_MAX)
     }
 
     fn folder_of(&self, name: &SpoolName) -> PathBuf {

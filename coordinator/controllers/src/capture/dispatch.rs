@@ -5,6 +5,7 @@ use std::time::Duration;
 use runyard_capture_job::{CaptureJob, JobOutcome};
 use runyard_proto::agent::{CaptureJobRequest, to_agent};
 use runyard_requests::grpc_status::internal;
+use runyard_state::entity::ReleaseVersion;
 use runyard_types::{NodeName, ProjectName};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
@@ -17,6 +18,8 @@ const CONNECT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Timeout between an agent's reports, which it sends every two seconds.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(15);
 const NODES_TRIED_MAX: usize = 3;
+/// An older agent would store some uploads under other names than their rows have.
+const FIRST_WITH_NAMED_UPLOADS: ReleaseVersion = ReleaseVersion(0, 7, 0);
 const NO_AGENT: &str = "no node can add rows or labels; start, upgrade or uncordon an agent, which \
                         must have no taint (see `runyard nodes`)";
 
@@ -62,9 +65,10 @@ pub(super) fn candidates(ctx: &ControllerContext, project: &ProjectName) -> Vec<
         let has_access = ctx.soft_state.is_project_granted(&node.name, project)
             || node.workers.iter().any(|worker| worker.attempt.task.project == *project);
         let is_gateway = !node.gateway.is_empty();
+        let is_old = node.has_agent_before(FIRST_WITH_NAMED_UPLOADS);
 
         (is_open || has_access || is_gateway)
-            .then(|| ((!is_open, !has_access, is_gateway), node.name.clone()))
+            .then(|| ((is_old, !is_open, !has_access, is_gateway), node.name.clone()))
     }));
     ranked.sort();
     ranked.into_iter().map(|(_, node)| node).collect()

@@ -1,18 +1,17 @@
 //! Turns an upload into a request in JSON that names its files, and those files.
 //!
-//! A file's name comes from its time and content, never from the client. No name therefore leaves the
-//! dataset's folder, or has an extension that a browser would run.
+//! A file's name comes from its time and content, and its extension from a fixed list. No name therefore
+//! leaves the dataset's folder, or has an extension that a browser would run.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use runyard_tables::{Json, NotJson};
-use runyard_types::TimestampMs;
+use runyard_tables::{Json, NotJson, file_extension};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::{BODY_BYTES_MAX, DropFields, RequestRecord};
-use crate::file_name::upload_path;
+use crate::file_name::upload_stem;
 use crate::multipart::{self, FormPart};
 
 /// Maximum size of an upload whose files are kept. Its record must fit into one message.
@@ -30,17 +29,24 @@ pub struct UploadedFile {
 }
 
 impl UploadedFile {
-    /// Returns the path in the dataset, for a request that arrived at `time`.
-    pub fn path(&self, time: TimestampMs) -> String {
-        upload_path(time.0, &self.bytes)
-    }
-
     pub(super) fn is_dropped_by(&self, drop: &DropFields) -> bool {
         drop.matches(&self.field) || name_levels(&self.field).any(|level| drop.matches(level))
     }
 }
 
 impl RequestRecord {
+    /// Returns the path in the dataset of one of the record's files: the one that its request names.
+    pub fn file_path(&self, file: &UploadedFile) -> String {
+        let stem = upload_stem(self.time.0, &file.bytes);
+        let rest = self.request.split_once(&stem).map_or("", |(_, rest)| rest);
+        // A client can write such a path into a field, so the extension is checked again.
+        match rest.split('"').next().unwrap_or_default() {
+            // Release 0.6.0 stored formats under these that now have their own.
+            ending @ (".bin" | ".mp4") => stem + ending,
+            ending => format!("{stem}.{}", file_extension(&file.bytes, ending).unwrap_or("bin")),
+        }
+    }
+
     /// Makes a multipart form or a binary body the record's request. Returns `false` for any other body,
     /// because `drop` could not clean it. Adds the dropped names that occur to `matched`.
     pub fn set_upload(
@@ -53,29 +59,33 @@ impl RequestRecord {
         let parts = match multipart::boundary(content_type) {
             Some(boundary) => multipart::parts(body, boundary),
             None if is_binary(body) => {
-                Some(vec![FormPart { name: BODY_FIELD, has_file_name: true, content: body }])
+                Some(vec![FormPart { name: BODY_FIELD, file_name: Some(""), content: body }])
             }
             None => None,
         };
         let Some(parts) = parts else { return false };
 
-        let (mut fields, mut files) = (Map::new(), Vec::new());
+        let (mut fields, mut files, mut extensions) = (Map::new(), Vec::new(), BTreeMap::new());
         // A browser sends an empty part for a file that was not chosen.
-        for part in parts.iter().filter(|part| !(part.has_file_name && part.content.is_empty())) {
+        for part in
+            parts.iter().filter(|part| !(part.file_name.is_some() && part.content.is_empty()))
+        {
             let value = match std::str::from_utf8(part.content) {
                 // Clients send a form's metadata as a file of JSON, which `drop` must reach.
                 Ok(text)
-                    if !part.has_file_name
+                    if part.file_name.is_none()
                         || Json::parse_document(text) != Err(NotJson::Invalid) =>
                 {
                     text.to_owned()
                 }
                 _ => {
                     let bytes = body.slice_ref(part.content);
-                    let file = UploadedFile { field: part.name.to_owned(), bytes };
-                    let path = file.path(self.time);
-                    files.push(file);
-                    path
+                    let stem = upload_stem(self.time.0, &bytes);
+                    let extension = file_extension(&bytes, part.file_name.unwrap_or_default());
+                    // Equal files are stored once, so they share the first one's extension.
+                    let extension = *extensions.entry(stem.clone()).or_insert(extension);
+                    files.push(UploadedFile { field: part.name.to_owned(), bytes });
+                    format!("{stem}.{}", extension.unwrap_or("bin"))
                 }
             };
             if drop.matches(part.name) {
@@ -167,7 +177,7 @@ mod tests {
             ("name=shop", b"7"),
         ];
         let record = form(&parts, &["email", "Passport"]).expect("it has files");
-        let [photo, page] = [0, 1].map(|it| record.files[it].path(record.time));
+        let [photo, page] = [0, 1].map(|it| record.file_path(&record.files[it]));
         assert!(photo.starts_with("_files/1970-01-01/") && photo.ends_with(".png"), "{photo}");
         assert!(page.ends_with(".bin") && record.files.len() == 2, "{record:?}");
         let request: Value = record.request.parse().expect("JSON");
@@ -200,7 +210,7 @@ mod tests {
             ("name=meta; filename=blob", br#"{"email":"a@b.example","shop":7}"#),
         ];
         let record = form(&parts, &["email", "passport"]).expect("it has a file");
-        let photo = record.files[0].path(record.time);
+        let photo = record.file_path(&record.files[0]);
         let expected = serde_json::json!({ "photos": photo, "user": {}, "owner": {}, "meta": r#"{"shop":7}"# });
         assert_eq!((record.request.parse().ok(), record.files.len()), (Some(expected), 1));
 
@@ -208,6 +218,21 @@ mod tests {
             form(&parts[..4], &["user[passport]", "user[email]", "owner.email"]).expect("a file");
         assert_eq!(record.request, format!(r#"{{"photos":"{photo}"}}"#));
         assert_eq!(record.files.len(), 1);
+    }
+
+    #[test]
+    fn stored_file_has_the_path_that_its_request_names() {
+        let memo: &[u8] = b"\0\0\0\x18ftypmp42\xff";
+        let parts = [("name=a; filename=memo.m4a", memo), ("name=b; filename=copy.mov", memo)];
+        let mut record = form(&parts, &[]).expect("it has files");
+        let path = record.file_path(&record.files[1]);
+        let stem = path.strip_suffix(".m4a").expect("the client's extension");
+        assert_eq!(record.request, format!(r#"{{"a":"{path}","b":"{path}"}}"#));
+
+        for (named, stored) in [("bin", "bin"), ("mp4", "mp4"), ("html", "mp4"), ("/../x", "mp4")] {
+            record.request = format!(r#"{{"a":"{stem}.{named}"}}"#);
+            assert_eq!(record.file_path(&record.files[0]), format!("{stem}.{stored}"));
+        }
     }
 
     #[test]

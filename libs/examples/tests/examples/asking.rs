@@ -96,6 +96,22 @@ def score(example, answer): return len(answer.read_bytes())
 }
 
 #[test]
+fn posted_file_has_the_type_of_its_format() {
+    let script = r#"
+import pathlib, tempfile
+def respond(handler, body): return 200, "text/plain", body.split(b"Content-Type: ")[1].split()[0]
+def send(name, content=b""):
+    with tempfile.TemporaryDirectory() as folder:
+        pathlib.Path(folder, name).write_bytes(content)
+        return post_file("/", pathlib.Path(folder, name))
+def predict(example):
+    return " ".join([send("a.HEIC"), send("a.m4a"), send("a.webm", b"\x86\x86A_OPUS"), send("a.webm", b"\x86\x85V_VP9")])
+"#;
+    let outcome = numbers(1, "").run(&format!("{SERVER}{script}")).expect("succeeds");
+    assert_eq!(outcome.column("y_pred"), ["image/heic audio/mp4 audio/webm video/webm"]);
+}
+
+#[test]
 fn silent_or_unasked_server_fails_the_evaluation() {
     let script = "
 import runyard_examples

@@ -3,7 +3,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 use super::*;
-use crate::capture::raw_request::RawRequest;
+use crate::capture::raw_request::{RawRequest, RawUpload};
 
 fn name(deployment: &str, dataset: &str) -> SpoolName {
     SpoolName {
@@ -71,6 +71,34 @@ fn ended_spool_is_deleted_if_the_leader_does_not_want_it() {
     spools.finish_upload(&upload, UploadResult::Unwanted);
 
     assert_eq!((spools.names(), spools.subfolders().count()), (Vec::new(), 0));
+}
+
+#[test]
+fn upload_is_kept_behind_a_backlog_of_400_mb_if_the_disk_has_room() {
+    let (dir, name) = (TempDir::new().expect("a folder"), name("churn", "photos"));
+    let spools = CaptureSpools::new(dir.path());
+    capture_to(&spools, "photos", &[]);
+    let disk = rustix::fs::statvfs(dir.path()).expect("a disk");
+    let free_bytes = disk.f_bavail * disk.f_frsize;
+
+    let photo = bytes::Bytes::from_static(b"\x89PNG photo");
+    let upload = RawUpload {
+        content_type: String::new(),
+        is_wanted: true,
+        bytes: Some(photo),
+        memory: None,
+    };
+    let mut request = RawRequest { upload: Some(upload), ..RawRequest::default() };
+    (request.record.time, request.body.is_oversized) = (TimestampMs(wall_ms()), true);
+    if let Some(spool) = spools.lock().get_mut(&name) {
+        spool.sibling_bytes = 400_000_000.min(free_bytes / 5);
+        spool.add_request(request);
+        spool.flush();
+    }
+
+    spools.close_segments();
+    let upload = spools.next_upload(&name).expect("an upload");
+    assert!(upload.skipped.is_empty() && upload.segment.ends_with(b"PNG photo"), "{upload:?}");
 }
 
 #[test]
