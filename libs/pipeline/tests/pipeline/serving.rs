@@ -191,6 +191,7 @@ fn only_declared_adapters_count_and_lora_flags_need_a_declaration() {
     let lora = "run: serve --lora-modules acme=inputs/acme";
     assert_eq!(count("run: serve"), Some(0));
     assert_eq!(count(&format!("{lora}, adapters: [acme]")), Some(1));
+    assert_eq!(count(&format!("{lora}, adapters: []")), Some(0));
     assert!(only(&file(lora)).contains("needs `adapters`"));
 
     assert_eq!(options("served-name: Qwen/Q2.5").traffic.served_name.as_deref(), Some("Qwen/Q2.5"));

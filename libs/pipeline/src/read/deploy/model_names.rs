@@ -5,7 +5,7 @@ use runyard_types::Name;
 use crate::codes::Code;
 use crate::model::{Source, Stage};
 use crate::read::context::{MapFields, ReadContext};
-use crate::yaml::YamlNode;
+use crate::yaml::{YamlNode, YamlValue};
 
 const ADAPTERS_MAX: usize = 256;
 const NAME_BYTES_MAX: usize = 256;
@@ -30,6 +30,9 @@ pub(super) fn read_adapters(
     command: &str,
 ) -> Option<Vec<Name>> {
     if let Some(list) = fields.get("adapters") {
+        if matches!(&list.value, YamlValue::List(items) if items.is_empty()) {
+            return Some(Vec::new());
+        }
         let items = cx.one_or_many(list, "`adapters`", ADAPTERS_MAX).iter();
         return Some(items.filter_map(|item| cx.name(item, "an adapter", Name::new)).collect());
     }
