@@ -115,6 +115,9 @@ pub(crate) struct Args {
     /// The nginx binary, for `gateway`
     #[arg(long, value_name = "PATH", default_value = "/usr/sbin/nginx")]
     pub(crate) nginx: PathBuf,
+    /// The `litellm` program of an environment with `litellm[proxy]`, for `openai-address`
+    #[arg(long, value_name = "PATH")]
+    pub(crate) litellm: Option<PathBuf>,
     /// Duration of each proxy's load in a round, for `gateway`
     #[arg(long, value_name = "SECONDS", default_value_t = 5)]
     pub(crate) load_seconds: u64,
@@ -209,7 +212,7 @@ pub(crate) enum Benchmark {
     GpuBusy,
     /// Throughput and latency of the gateway, compared with nginx; wrk must be on the PATH
     Gateway,
-    /// Routing by `model`, compared with the path route, also of --earlier; needs the same tools
+    /// Routing by `model`, compared with the path route, --earlier and --litellm; needs the same tools
     OpenaiAddress,
     /// Time that a replica's relay adds to the median request; needs nginx
     Relay,

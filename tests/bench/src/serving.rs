@@ -52,6 +52,14 @@ impl ServingCluster {
         self.client.submit(format!("version: 3\nname: bench\nstages:\n  {name}: {stage}\n")).await
     }
 
+    /// Returns the address of a deployment's first replica.
+    pub(crate) fn replica_address(&self, deployment: &str) -> Result<String, BenchError> {
+        let shown: Value =
+            serde_json::from_str(&self.cli(&["deploy", "get", deployment, "-o", "json"])?)?;
+        let address = shown["revisions"][0]["replicas"][0]["address"].as_str();
+        Ok(address.ok_or("`deploy get` shows no replica")?.to_owned())
+    }
+
     /// Runs a command of the CLI and returns its output.
     pub(crate) fn cli(&self, words: &[&str]) -> Result<String, BenchError> {
         let mut command = self.cluster.cli(&self.cluster.marks()?);

@@ -55,7 +55,7 @@ fn project_key_closes_nothing_and_its_requests_are_counted_once_across_a_restart
 }
 
 /// Returns the stages that convert a model of the hub, and serve it with llama.cpp on a GPU.
-fn model_pipeline(name: &str, repository: &str, venv: &str) -> String {
+fn model_pipeline(name: &str, version: u32, repository: &str, venv: &str) -> String {
     format!(
         r#"version: 3
 name: {name}
@@ -77,10 +77,10 @@ stages:
     resources: {{ gpu: 1, cpu: 0.1 }}
     deploy:
       name: {name}
-      model: {name}@1
+      model: {name}@{version}
       run: >-
         exec llama-server --model "$RUNYARD_MODEL/model.gguf" --host "$HOST" --port "$PORT"
-        --alias {name} --chat-template chatml --threads 1 --parallel 1 --ctx-size 256 --no-cache-prompt
+        --alias {name} --chat-template chatml --threads 1 --parallel 1 --ctx-size 256 --no-cache-prompt --metrics
       ready: {{ path: /health, within: 10m }}
       replicas: {{ min: 0, max: 1, target-concurrency: 4, scale-down-after: 3s }}
 "#
@@ -111,6 +111,7 @@ fn three_models_and_a_training_share_two_gpus() {
             ("convert.py", include_str!("../../../examples/chat/convert.py")),
             ("llama.yml", include_str!("../../../examples/chat/llama.yml")),
             ("ask.py", include_str!("clients/many_models.py")),
+            ("traffic.py", include_str!("clients/steady_traffic.py")),
             ("training.py", include_str!("clients/training.py")),
             ("train.yaml", &training),
         ],
@@ -121,11 +122,15 @@ fn three_models_and_a_training_share_two_gpus() {
         ("base", "SmolLM2-135M"),
         ("older", "SmolLM-135M-Instruct"),
     ];
-    for (name, repository) in models {
-        write_files(&folder, &[("runyard.yaml", &model_pipeline(name, repository, &venv))]);
+    let release = |name: &str, version: u32, repository: &str| {
+        let pipeline = model_pipeline(name, version, repository, &venv);
+        write_files(&folder, &[("runyard.yaml", &pipeline)]);
         cli(&["run", "--detach"]);
-        cluster.wait_over(&format!("{name}-1"), RUN_TIMEOUT);
-        cli(&["watch", &format!("{name}-1")]);
+        cluster.wait_over(&format!("{name}-{version}"), RUN_TIMEOUT);
+        cli(&["watch", &format!("{name}-{version}")]);
+    };
+    for (name, repository) in models {
+        release(name, 1, repository);
         cli(&["deploy", "keys", "require", name]);
     }
     let keys =
@@ -137,7 +142,8 @@ fn three_models_and_a_training_share_two_gpus() {
         log.contains("saved").then_some(()).ok_or(log)
     });
 
-    let url = format!("http://{}/v1", cluster.gateway().expect("a gateway"));
+    let gateway = format!("http://{}", cluster.gateway().expect("a gateway"));
+    let url = format!("{gateway}/v1");
     let asked =
         run(&folder, &python, &["ask.py", &url, keys[0].trim(), keys[1].trim()]).exits(0).json();
     wait_for("the tokens that the servers reported", TIMEOUT, || {
@@ -147,6 +153,33 @@ fn three_models_and_a_training_share_two_gpus() {
         let counted: Value = rows.map(|row| json!(columns.map(|name| &row[name]))).collect();
         if counted == asked { Ok(()) } else { Err(format!("{counted} instead of {asked}")) }
     });
+
+    // Two busy models and the training want both GPUs, so the release and the rollback need a turn.
+    let marks = cluster.folder("traffic");
+    let traffic = {
+        let (marks, python, key) = (marks.clone(), python.clone(), keys[0].trim().to_owned());
+        let script = folder.join("traffic.py").display().to_string();
+        std::thread::spawn(move || run(&marks, &python, &[&script, &gateway, &key]))
+    };
+    let wait_for_revision = |what: &str, is_wanted: fn(&str) -> bool| {
+        wait_for(what, RUN_TIMEOUT, || {
+            let read = |name: &str| fs_err::read_to_string(marks.join(name)).unwrap_or_default();
+            assert!(!traffic.is_finished(), "the traffic has ended: {}", read("failure"));
+            let revision = read("revision");
+            if is_wanted(&revision) { Ok(()) } else { Err(revision) }
+        });
+    };
+    wait_for_revision("the first revision's answer", |it| it == "1");
+    release("chat", 2, "SmolLM-135M-Instruct");
+    wait_for_revision("the release's answer", |it| it == "2");
+    cli(&["rollback", "chat"]);
+    wait_for_revision("the rollback's answer", |it| it != "2");
+    write_files(&marks, &[("enough", "")]);
+    traffic.join().expect("the traffic's thread ends").exits(0);
+
+    let events = cli(&["events", "-o", "jsonl"]).stdout;
+    assert!(events.contains("deployment.rolled_back"), "{events}");
+    assert!(!events.contains("deployment.down") && !events.contains("revision.alarm"), "{events}");
 
     write_files(&folder, &[("done", "")]);
     let ended = cluster.wait_over("train-1", RUN_TIMEOUT);

@@ -60,9 +60,15 @@ impl Drop for NginxProxy {
 
 /// Returns the command of a replica that answers every request with a short JSON object.
 pub(crate) fn nginx_replica(nginx: &Path) -> String {
-    let http = r#"default_type application/json;
-        server { listen $HOST:$PORT; return 200 '{"label":"cat","score":0.93}'; }"#;
-    script(nginx, "master_process off;", http)
+    nginx_replica_answering(nginx, r#"{"label":"cat","score":0.93}"#)
+}
+
+/// Like [`nginx_replica`], with an answer that has no `'`, `$` or backslash.
+pub(crate) fn nginx_replica_answering(nginx: &Path, json: &str) -> String {
+    let http = format!(
+        "default_type application/json; server {{ listen $HOST:$PORT; return 200 '{json}'; }}"
+    );
+    script(nginx, "master_process off;", &http)
 }
 
 /// Returns a shell script that runs nginx with all its files in the working directory. The absolute

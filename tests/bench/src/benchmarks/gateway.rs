@@ -7,7 +7,7 @@ pub(crate) mod relay;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::BenchError;
 use crate::args::Args;
@@ -41,11 +41,8 @@ pub(crate) async fn measure(args: &Args) -> Result<(), BenchError> {
     let guarded = format!("http://{}/guarded/", serving.gateway);
     wait_until_key_is_required(&guarded).await?;
 
-    let shown: Value =
-        serde_json::from_str(&serving.cli(&["deploy", "get", "plain", "-o", "json"])?)?;
-    let replica = shown["revisions"][0]["replicas"][0]["address"].as_str();
-    let replica = replica.ok_or("`deploy get` shows no replica")?;
-    let nginx = NginxProxy::start(&args.nginx, &serving.cluster.marks()?, replica).await?;
+    let replica = serving.replica_address("plain")?;
+    let nginx = NginxProxy::start(&args.nginx, &serving.cluster.marks()?, &replica).await?;
     let targets = [
         ("nginx", vec![format!("http://{}/", nginx.address)]),
         ("gateway", vec![format!("http://{}/plain/", serving.gateway)]),
