@@ -40,7 +40,7 @@ impl LiteLlmProxy {
         dir: &Path,
         replica: &str,
     ) -> Result<Self, BenchError> {
-        let (address, key) = (free_address()?, format!("sk-{}", ulid::Ulid::new()));
+        let (address, key) = (free_address()?, format!("sk-{}", ulid::Ulid::generate()));
         let url = format!("http://{replica}/v1");
         let model = json!({ "model": "openai/chat", "api_base": url, "api_key": "none" });
         let config = json!({
