@@ -108,6 +108,7 @@ impl ReplicaSlots {
         tls: Option<&NodeTls>,
     ) -> Vec<Arc<ReplicaState>> {
         let routed = spec.map_or(&[][..], |spec| &spec.replicas);
+        let had_replicas = !self.replicas.is_empty();
         for removed in self.replicas.extract_if(.., |state| !routed.contains(&state.spec)) {
             removed.start_draining(drain_timeout);
         }
@@ -126,6 +127,11 @@ impl ReplicaSlots {
             .map(|replica| Arc::new(ReplicaState::new(replica.clone(), tls.cloned())))
             .collect();
         self.replicas.extend_from_slice(&added);
+        if had_replicas && self.replicas.is_empty() {
+            let now = Instant::now();
+            self.concurrency_meter = ConcurrencyMeter::new(now);
+            self.on_load_changed(now);
+        }
         added
     }
 
@@ -353,7 +359,9 @@ impl ReplicaSlots {
 
     fn on_load_changed(&mut self, now: Instant) {
         let concurrency = self.in_flight - self.polls_in_flight + u64::from(self.queue_len());
-        self.concurrency_meter.set(concurrency, now);
+        // The requests that the last replica finishes after it has left must not wake another.
+        let demand = if self.replicas.is_empty() { self.queue_len().into() } else { concurrency };
+        self.concurrency_meter.set(demand, now);
         if concurrency == 0 {
             self.stalled_since = None;
         }

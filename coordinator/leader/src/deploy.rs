@@ -1,24 +1,25 @@
 //! Decides the next steps of deployments: creating revisions, shifting traffic, and retiring replaced revisions.
 
 mod autoscale;
-mod capacity;
 mod commands;
 mod evidence;
 mod fit;
+pub(crate) mod handover;
 pub mod health;
 pub mod held_gpus;
 mod outage;
 mod publish;
 mod questions;
 mod readiness;
+mod recreate;
 mod restart;
 mod rolling;
 mod rollout;
 pub mod starting_server;
 #[cfg(test)]
 mod tests;
+pub(crate) mod turns;
 pub mod warnings;
-mod yielding;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -37,6 +38,7 @@ use crate::expressions::TaskEnv;
 use crate::model_places::{for_followed_alias, without_idle_places};
 use crate::private_server::{check_tested_base, replica_variables};
 use crate::release::{CodeSnapshots, deploy_sources};
+use crate::scheduling::demands::ready_demands;
 use crate::soft_state::LeaderSoftState;
 use crate::{routes, stage_spec, stored_pipelines};
 
@@ -103,17 +105,33 @@ pub fn deployment_commands(
         }
     }
 
-    if !state.deployments.is_empty()
-        && !state.queued_tasks.is_empty()
-        && soft_state.is_due(CAPACITY_CHECK, CAPACITY_CHECK_INTERVAL)
-    {
-        commands.extend(capacity::free_capacity_command(soft_state, state, now));
+    if state.deployments.is_empty() || state.queued_tasks.is_empty() {
+        soft_state.with_serving_memory(|memory| memory.turn_queue.clear_claims());
+    } else if soft_state.is_due(CAPACITY_CHECK, CAPACITY_CHECK_INTERVAL) {
+        commands.extend(free_capacity_commands(soft_state, state, now));
     }
     // Requests wait for the new replicas. The next pass finds those queued.
     if is_waking {
         soft_state.make_due(CAPACITY_CHECK);
     }
     (commands, next_check_ms)
+}
+
+/// Returns the commands that stop replicas for queued work.
+fn free_capacity_commands(
+    soft_state: &LeaderSoftState,
+    state: &State,
+    now: DurationMs,
+) -> Vec<Command> {
+    let per_stage_max = 1;
+    let queue = ready_demands(state, now, per_stage_max).demands;
+    let fleet = fit::settled_fleet(soft_state, state, now);
+
+    let mut commands = handover::handover_commands(soft_state, state, now, &fleet, &queue);
+    if commands.is_empty() {
+        commands.extend(recreate::recreate_command(soft_state, state, now, &fleet, &queue));
+    }
+    commands
 }
 
 /// Returns the command that creates a revision after a user has moved the deployment's alias: a

@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use runyard_types::{DeploymentName, DurationMs, NodeName, ProjectName, TaskKey};
+use runyard_types::{DeploymentName, DurationMs, NodeName, ProjectName};
+
+use crate::deploy::handover::TurnQueue;
 
 /// Identifies a revision by project, deployment and number.
 pub type RevisionKey = (ProjectName, DeploymentName, u32);
@@ -15,28 +17,16 @@ pub(crate) struct ServingMemory {
     /// clock.
     pub(crate) replica_needs: BTreeMap<RevisionKey, BTreeMap<u32, DurationMs>>,
     pub(crate) downtimes: BTreeMap<(ProjectName, DeploymentName), DowntimeMeter>,
-    pub(crate) turns: BTreeMap<RevisionKey, Turn>,
-    /// The queued replicas that have a `priority`, for which requests wait, and to which no other yields.
-    pub(crate) awaited_replicas: BTreeSet<TaskKey>,
+    pub(crate) last_starts: BTreeMap<RevisionKey, LastStart>,
+    pub(crate) turn_queue: TurnQueue,
 }
 
-/// An autoscaled revision's time on resources that other work may want. Times are on the elapsed clock.
+/// When an autoscaled revision's newest replica became ready, on the elapsed clock, and how long that took.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Turn {
+pub(crate) struct LastStart {
     pub(crate) ready_replicas: u32,
-    /// When its newest replica became ready, and how long that one had taken to start.
-    pub(crate) since: DurationMs,
-    pub(crate) start_ms: u64,
-    pub(crate) handover: Option<Handover>,
-}
-
-/// Keeps a revision from taking back what it has yielded, before `to` has got that.
-#[derive(Debug, Clone)]
-pub(crate) struct Handover {
-    pub(crate) replicas_max: u32,
-    pub(crate) to: TaskKey,
-    /// When one of the yielding replicas was last seen to run.
-    pub(crate) held_at: DurationMs,
+    pub(crate) ready_at: DurationMs,
+    pub(crate) duration_ms: u64,
 }
 
 /// How long this leader has seen a deployment down and up.

@@ -12,7 +12,6 @@ mod accounts;
 mod allocate;
 mod backfill;
 mod candidates;
-mod capacity_gain;
 mod class;
 mod cluster;
 mod constraints;
@@ -43,7 +42,6 @@ mod verify_suggestion;
 mod view;
 
 pub use accounts::account_shares;
-pub use capacity_gain::tasks_unblocked_by;
 pub use cluster::{
     Availability, ClusterSnapshot, DEFAULT_NETWORK, Device, DeviceShare, GpuQuota, Node,
     RunningWorkers, WorkerAllocation,

@@ -3,7 +3,7 @@
 //! Product code asks [`planted`] at the place where such a bug would be. Without the cargo feature `planted-bugs` that
 //! function is a constant `false`, and nothing can enable a bug. Only `tests/simulation` turns the feature on.
 
-/// A bug that can be planted in consensus, in the state machine or in the agent.
+/// A bug that can be planted in consensus, in the state machine, in the leader or in the agent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Bug {
     /// A WAL write is acknowledged as durable without an fsync.
@@ -46,6 +46,10 @@ pub enum Bug {
     WaitingReleaseBlocks,
     /// A deploy stage with `code:` makes a new revision when any file changes.
     UnchangedReleaseDeploys,
+    /// A replaced revision stays warm although it has no replica.
+    EmptyRevisionStaysWarm,
+    /// A new revision gets only idle GPUs, however long it waits.
+    ReleaseGetsNoTurn,
 }
 
 #[cfg(feature = "planted-bugs")]

@@ -13,8 +13,8 @@ use super::readiness::{gateway_reports, time_since};
 use crate::routes;
 use crate::soft_state::LeaderSoftState;
 
-/// How long yielded resources are left to the task that wanted them, once they are free.
-const HANDOVER_MS: u64 = 5_000;
+/// How long requests wait for a new revision, before they may also wake the one that it replaces.
+const SUCCESSOR_HEAD_START_MS: u64 = 30_000;
 
 /// Returns the command that scales a revision, if it needs another number of replicas.
 pub(super) fn scale_command(
@@ -33,11 +33,7 @@ pub(super) fn scale_command(
     let current = revision.wanted_replicas();
     let concurrency = expected_concurrency(soft_state, state, deployment, revision);
 
-    // A rollout compares two revisions, and a rollback needs the old one running.
-    let replicas_min = u32::from(deployment.live_revisions().count() > 1);
-    // Beside a warm revision, a replica without requests still counts as idle.
-    let is_rolling = deployment.rolling_revision().is_some();
-    let mut needed = replicas_for(rule, concurrency).max(replicas_min.min(is_rolling.into()));
+    let mut needed = replicas_for(rule, concurrency);
     // A gateway that is silent may have any load.
     let all_gateways_reported = gateway_reports(soft_state, state, deployment, revision).len()
         == routes::project_gateways(state, &deployment.project).count();
@@ -46,19 +42,34 @@ pub(super) fn scale_command(
     }
 
     let key = (deployment.project.clone(), deployment.name.clone(), revision.number);
-    let replicas = soft_state.with_serving_memory(|memory| {
-        memory
-            .record_need_and_get_peak(key, current, needed, now, rule.scale_down_after)
-            .max(replicas_min)
+    let peak = soft_state.with_serving_memory(|memory| {
+        memory.record_need_and_get_peak(key, current, needed, now, rule.scale_down_after)
     });
+    let sleeps_on = || {
+        rule.min == 0
+            && placed_replicas(state, deployment, revision).next().is_none()
+            && !is_compared(state, deployment)
+    };
+    let replicas = match (revision.state, deployment.rolling_revision()) {
+        (RevisionState::Warm, _) => peak,
+        // Gateways would fall back to a warm revision if the serving one had no replica.
+        (RevisionState::Serving, None) => {
+            peak.max(u32::from(deployment.live_revisions().count() > 1))
+        }
+        (RevisionState::Serving, Some(rolling)) if sleeps_on() => {
+            let rolled_ms = now.0.saturating_sub(rolling.state_since.0);
+            if rolled_ms < SUCCESSOR_HEAD_START_MS { 0 } else { needed }
+        }
+        // A rollout keeps what runs, for a quick rollback.
+        _ => peak.max(1),
+    };
     // Leave free capacity to a rollout that has yet to get its first replicas.
     let yields_to_rollout = deployment
         .rolling_revision()
         .is_some_and(|rolling| unplaced_replicas(state, deployment, rolling).next().is_some());
     let replicas = if yields_to_rollout { replicas.min(current.max(1)) } else { replicas };
 
-    let replicas = replicas
-        .min(observe_turn(soft_state, state, now, (deployment, revision)).unwrap_or(u32::MAX));
+    record_start(soft_state, state, now, deployment, revision);
 
     // A replica that was wanted again while it was stopping has ended, and must be started again.
     let must_restart =
@@ -75,41 +86,73 @@ pub(super) fn scale_command(
     })
 }
 
-/// Records when the revision's newest replica became ready. While it hands replicas over, returns how many
-/// it may have.
-fn observe_turn(
+/// Records when the revision's newest replica became ready, which begins its turn.
+fn record_start(
     soft_state: &LeaderSoftState,
     state: &State,
     now: DurationMs,
-    (deployment, revision): (&Deployment, &Revision),
-) -> Option<u32> {
+    deployment: &Deployment,
+    revision: &Revision,
+) {
     let reports = gateway_reports(soft_state, state, deployment, revision);
     let ready_replicas = reports.iter().map(|report| report.ready_replicas).max().unwrap_or(0);
-    let active = || {
-        let replicas = state.replicas(&deployment.project, &deployment.name, revision.number);
-        replicas.filter(|task| task.state == TaskState::Active)
-    };
 
     let key = (deployment.project.clone(), deployment.name.clone(), revision.number);
     soft_state.with_serving_memory(|memory| {
-        let turn = memory.turns.entry(key).or_default();
-        if std::mem::replace(&mut turn.ready_replicas, ready_replicas) < ready_replicas {
-            let started_at = active().filter_map(|task| task.attempts.last()?.started_at).max();
-            turn.since = now;
-            turn.start_ms = started_at.map_or(0, |at| time_since(now, state, at).0);
+        let start = memory.last_starts.entry(key).or_default();
+        if std::mem::replace(&mut start.ready_replicas, ready_replicas) < ready_replicas {
+            let placed = placed_replicas(state, deployment, revision);
+            let started_at = placed.filter_map(|task| task.attempts.last()?.started_at).max();
+            start.ready_at = now;
+            start.duration_ms = started_at.map_or(0, |at| time_since(now, state, at).0);
         }
+    });
+}
 
-        if let Some(handover) = &mut turn.handover
-            && active()
-                .any(|task| revision.position_of(task.replica_index()) >= handover.replicas_max)
-        {
-            handover.held_at = now;
-        }
-        turn.handover.take_if(|it| {
-            !state.queued_tasks.contains(&it.to)
-                || now.0.saturating_sub(it.held_at.0) >= HANDOVER_MS
-        });
-        Some(turn.handover.as_ref()?.replicas_max)
+/// Returns whether the rollout of `rolling` has steps or a replay, for which the serving revision must run.
+pub(super) fn needs_predecessor(deployment: &Deployment, rolling: &Revision) -> bool {
+    rolling.state == RevisionState::Canary
+        || rolling.next_step().is_some()
+        || deployment.awaits_replay(rolling)
+}
+
+/// Returns whether a rollout needs the serving revision now. Only then does it wake that.
+pub(super) fn is_compared(state: &State, deployment: &Deployment) -> bool {
+    deployment.rolling_revision().is_some_and(|rolling| {
+        needs_predecessor(deployment, rolling)
+            && (rolling.state == RevisionState::Canary
+                || placed_replicas(state, deployment, rolling).next().is_some())
+    })
+}
+
+/// Returns whether the deployment has more requests than its placed replicas should take, and more
+/// replicas of `revision` would help.
+pub(super) fn has_waiting_requests(
+    soft_state: &LeaderSoftState,
+    state: &State,
+    deployment: &Deployment,
+    revision: &Revision,
+) -> bool {
+    let (mut requests, mut placed) = (0_u64, 0_u64);
+    for live in deployment.live_revisions().filter(|it| it.state != RevisionState::Warm) {
+        requests += reported_concurrency(soft_state, state, deployment, live);
+        placed += placed_replicas(state, deployment, live).count() as u64;
+    }
+    let target = revision.autoscale().map_or(u32::MAX, |rule| rule.target_concurrency);
+    revision.state != RevisionState::Warm && requests > placed * u64::from(target)
+}
+
+/// Returns the replicas that have resources, and have not been asked to stop.
+pub(super) fn placed_replicas<'a>(
+    state: &'a State,
+    deployment: &Deployment,
+    revision: &'a Revision,
+) -> impl Iterator<Item = &'a Task> + use<'a> {
+    let replicas = state.replicas(&deployment.project, &deployment.name, revision.number);
+    replicas.map(|task| &**task).filter(move |task| {
+        task.state == TaskState::Active
+            && revision.wants_replica(task)
+            && task.attempts.last().is_some_and(|attempt| attempt.stop.is_none())
     })
 }
 
@@ -170,16 +213,11 @@ pub(super) fn expected_concurrency(
     deployment: &Deployment,
     revision: &Revision,
 ) -> u32 {
-    let reported_concurrency = |revision: &Revision| -> u64 {
-        gateway_reports(soft_state, state, deployment, revision)
-            .iter()
-            .map(|report| u64::from(report.concurrency))
-            .sum()
-    };
+    let reported = |it: &Revision| reported_concurrency(soft_state, state, deployment, it);
     let total: u64 = deployment
         .live_revisions()
         .filter(|revision| deployment.weight_of(revision) > 0)
-        .map(reported_concurrency)
+        .map(reported)
         .sum();
 
     let share_permille = match revision.state {
@@ -189,7 +227,19 @@ pub(super) fn expected_concurrency(
         }
         _ => 0,
     };
-    let expected =
-        (total * u64::from(share_permille)).div_ceil(1000).max(reported_concurrency(revision));
+    let expected = (total * u64::from(share_permille)).div_ceil(1000).max(reported(revision));
     u32::try_from(expected).unwrap_or(u32::MAX)
+}
+
+fn reported_concurrency(
+    soft_state: &LeaderSoftState,
+    state: &State,
+    deployment: &Deployment,
+    revision: &Revision,
+) -> u64 {
+    let reports = gateway_reports(soft_state, state, deployment, revision);
+    // A report from before the last replica left counts requests that this replica answers.
+    let current =
+        reports.iter().filter(|it| revision.wanted_replicas() > 0 || it.ready_replicas == 0);
+    current.map(|report| u64::from(report.concurrency)).sum()
 }

@@ -25,7 +25,7 @@ pub(super) fn settled_fleet(
 }
 
 /// Returns the warm revisions that no gateway depends on.
-pub(super) fn evictable_warm_revisions<'a>(
+fn evictable_warm_revisions<'a>(
     soft_state: &'a LeaderSoftState,
     state: &'a State,
 ) -> impl Iterator<Item = (&'a Deployment, &'a Revision)> {

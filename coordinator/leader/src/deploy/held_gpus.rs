@@ -8,11 +8,12 @@ use std::fmt;
 use runyard_pipeline::{Priority, Stage};
 use runyard_scheduler::{ClusterSnapshot, Demand};
 use runyard_state::State;
-use runyard_state::entity::{Deployment, Revision, RevisionState, TaskState};
+use runyard_state::entity::{Deployment, Revision, RevisionState, Task, TaskState};
 use runyard_types::{DurationMs, GpuMilli, GpuShare, Parent, Protocol, TaskKey};
 
 use super::fit::{all_fit, is_replica_of, replica_demands, replicas_that_can_stay};
-use super::yielding::IDLE_MS_MAX;
+use super::turns::Need;
+use crate::scheduling::demands::demand;
 use crate::scheduling::placement::{
     cluster_snapshot, feasible_nodes, without_allocations, without_attempts,
 };
@@ -28,7 +29,7 @@ type LiveRevision<'a> = (&'a Deployment, &'a Revision);
 pub struct HeldGpus {
     pub cause: String,
     pub remedies: Vec<String>,
-    /// Whether it starts without anybody's help once a deployment is idle.
+    /// Whether it starts without anybody's help once a deployment is idle or has had its turn.
     pub ends_when_idle: bool,
 }
 
@@ -92,6 +93,13 @@ pub fn held_gpus(state: &State, demand: &Demand, stage: Option<&Stage>) -> Optio
         holders.iter().filter(|_| !ends_when_idle).find_map(|holder| search.removal(*holder)),
     ];
     Some(HeldGpus { cause, remedies: remedies.into_iter().flatten().collect(), ends_when_idle })
+}
+
+/// Returns whether a queued task will start without anybody's help.
+pub(super) fn gets_turn(state: &State, task: &Task) -> bool {
+    let demand = demand(state, task);
+    !feasible_nodes(state, &demand).is_empty()
+        && held_gpus(state, &demand, /* stage */ None).is_none_or(|held| held.ends_when_idle)
 }
 
 /// Says what keeps a queued replica from preempting the ordinary tasks that are in its way.
@@ -158,21 +166,13 @@ impl RemedySearch<'_> {
         let demands = std::slice::from_ref(self.demand);
         let count = replicas_that_can_stay(self.state, &self.fleet, holder, least, demands)?;
         Some(match autoscale {
-            Some(rule) => {
+            Some(_) => {
                 let class =
                     self.state.tasks.get(&self.demand.key).map_or(0, |it| it.priority_class());
                 let mut replicas = self.state.replicas(&deployment.project, name, revision.number);
-                let delay = if replicas.any(|it| it.priority_class() > class) {
-                    format!(
-                        "its `scale-down-after` of {}, as its `priority` is higher",
-                        rule.scale_down_after
-                    )
-                } else {
-                    DurationMs(IDLE_MS_MAX).min(rule.scale_down_after).to_string()
-                };
-                format!(
-                    "wait until less traffic lets {name} scale down to {count}, which takes {delay}"
-                )
+                let is_outranked = replicas.any(|it| it.priority_class() > class);
+                let wait = DurationMs(Need::Task.patience_ms(is_outranked)?);
+                format!("wait for its turn: {name} scales down to {count} within about {wait}")
             }
             None => format!("run fewer replicas: `runyard deploy scale {name} {count}`"),
         })

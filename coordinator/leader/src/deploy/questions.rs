@@ -5,7 +5,7 @@ use runyard_state::State;
 use runyard_state::entity::{Objection, ObjectionKind};
 use runyard_types::{Digest, ProjectName, encode};
 
-use super::capacity::needs_both_revisions;
+use super::recreate::needs_both_revisions;
 use super::warnings::{Shortage, rollout_shortage};
 
 /// Returns the stage's questions. `apply` asks those that its run has not answered.

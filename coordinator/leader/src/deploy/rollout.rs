@@ -5,6 +5,7 @@
 //!
 //! The *affected* requests are those that failed before a rollback or an alarm.
 
+use runyard_planted::{Bug, planted};
 use runyard_proto::agent::RevisionReport;
 use runyard_state::entity::{
     Deployment, Liveness, MissingEvidence, Revision, RevisionState, TaskState,
@@ -14,6 +15,7 @@ use runyard_support::truncate_with_ellipsis;
 use runyard_types::{Cause, DurationMs, NodeName, Protocol};
 
 use super::commands::{advance_command, report_command, update_command};
+use super::held_gpus::gets_turn;
 use super::readiness::can_retire_warm_revision;
 use super::rolling::RollingReplacement;
 use super::{autoscale, evidence, publish, readiness};
@@ -284,6 +286,15 @@ impl ObservedRevision<'_> {
         elapsed_ms > limit_ms
             && readiness::time_without_progress(soft_state, now, state, deployment, revision)
                 .is_none_or(|idle| idle.0 > limit_ms)
+            && !self.waits_for_turn()
+    }
+
+    /// Returns whether the revision scales to zero, and only waits for other work to end.
+    fn waits_for_turn(&self) -> bool {
+        let Self { state, deployment, revision, .. } = *self;
+        revision.autoscale().is_some_and(|rule| rule.min == 0)
+            && autoscale::unplaced_replicas(state, deployment, revision)
+                .any(|replica| gets_turn(state, replica))
     }
 
     /// Returns why a revision that is rolling out cannot go on.
@@ -385,8 +396,13 @@ impl ObservedRevision<'_> {
         // capacity.
         let has_newer = (deployment.live_revisions())
             .any(|other| other.number > revision.number && other.state == RevisionState::Warm);
+        // A rollback to it would be a cold start anyway.
+        let is_asleep = revision.autoscale().is_some()
+            && autoscale::placed_replicas(state, deployment, revision).next().is_none()
+            && !planted(Bug::EmptyRevisionStaysWarm);
         // A replica with `protocol: none` fetches its own work, so it cannot stand by.
         let should_retire = has_newer
+            || is_asleep
             || revision.spec.protocol == Protocol::None
             || elapsed_ms >= revision.spec.keep_warm.0
                 && can_retire_warm_revision(soft_state, state, deployment, revision);

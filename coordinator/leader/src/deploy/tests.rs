@@ -1,6 +1,7 @@
 //! Tests the fallback revision in gateway routes, and how the leader handles gateway reports.
 
 mod alias_following;
+mod capacity;
 mod evidence;
 mod fleet;
 mod health;
@@ -12,9 +13,9 @@ mod rolling;
 mod scaling;
 mod serving;
 mod starting_server;
+mod turns;
 mod unreachable;
 mod urls;
-mod yielding;
 
 use std::collections::BTreeMap;
 

@@ -5,8 +5,8 @@ use runyard_state::entity::{Deployment, Revision, RevisionState, TaskState};
 use runyard_state::{EventKind, State};
 use runyard_types::{DeploymentName, DurationMs, ProjectName, Protocol};
 
-use super::capacity::{NEEDS_BOTH_REVISIONS, needs_both_revisions};
 use super::fit::{all_fit, has_capacity, identical_demands, replica_demands, settled_fleet};
+use super::recreate::{NEEDS_BOTH_REVISIONS, needs_both_revisions};
 use super::restart::has_capacity_for_replacement;
 use super::rolling::can_replace_gradually;
 use crate::scheduling::demands::demand;

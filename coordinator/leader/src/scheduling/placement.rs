@@ -68,7 +68,9 @@ pub fn place_queued_tasks(
         .reserved_tasks()
         .chain(state.preemption_reservations.keys())
         .collect();
+    let turns = soft_state.with_serving_memory(|memory| memory.turn_queue.clone());
     let mut queue = demands_including(state, now, per_stage_max, &reserved_tasks);
+    turns.put_granted_first(&mut queue.demands);
     add_inputs(soft_state, state, &mut fleet.nodes, &mut queue);
     if soft_state.has_unmeasured_inputs() {
         return (Vec::new(), Requeue::After(INPUT_SIZE_INTERVAL));
@@ -80,6 +82,7 @@ pub fn place_queued_tasks(
         // placements.
         if soft_state.is_due("full queue scan", FULL_SCAN_INTERVAL) {
             queue = demands_including(state, now, usize::MAX, &reserved_tasks);
+            turns.put_granted_first(&mut queue.demands);
             add_inputs(soft_state, state, &mut fleet.nodes, &mut queue);
             (placements, plan) = plan_placements(state, &fleet, now, &queue.demands);
         } else {
@@ -96,8 +99,7 @@ pub fn place_queued_tasks(
     if !queue.demands.is_empty() {
         preemption_check = Some(PREEMPTION_INTERVAL);
         if soft_state.is_due(preempt::PREEMPTION_CHECK, PREEMPTION_INTERVAL) {
-            let awaited = soft_state.with_serving_memory(|memory| memory.awaited_replicas.clone());
-            match preempt::preemption_commands(state, now, &fleet, &queue.demands, &awaited) {
+            match preempt::preemption_commands(state, now, &fleet, &queue.demands, &turns) {
                 Some(commands) => preemptions = commands,
                 None => preemption_check = None,
             }

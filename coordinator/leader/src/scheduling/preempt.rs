@@ -15,6 +15,8 @@ use runyard_types::{AttemptKey, DurationMs, Parent, TaskKey, TimestampMs, WHOLE_
 use super::demands::{preemption_behavior, stage_of};
 use super::placement::{pass_options, without_attempts};
 use super::sharing::{is_stopping, lenders_by_borrower, remove_stopping};
+use crate::deploy::handover::TurnQueue;
+use crate::deploy::turns::TASK_TURN_MS;
 
 /// Interval between preemption checks.
 pub(super) const PREEMPTION_INTERVAL: Duration = Duration::from_secs(1);
@@ -29,15 +31,16 @@ const PROTECTION_MS: u64 = 5 * 60_000;
 const SAVING_PROTECTION_MS: u64 = 30_000;
 
 /// Returns commands that preempt attempts so that waiting tasks fit, or `None` if no preemption is
-/// possible in the current state. `fleet` is the leader's view of the nodes. The `awaited` replicas
-/// neither wait first, nor spare a protected task that saves its work.
+/// possible in the current state. `fleet` is the leader's view of the nodes. The replicas that requests
+/// await in `turns` neither wait first, nor spare a protected task that saves its work.
 pub(super) fn preemption_commands(
     state: &State,
     now: DurationMs,
     fleet: &ClusterSnapshot,
     queue: &[Demand],
-    awaited: &BTreeSet<TaskKey>,
+    turns: &TurnQueue,
 ) -> Option<Vec<Command>> {
+    let awaited = &turns.awaited;
     // A class of `i32::MIN` outranks nothing.
     let class = |key: &TaskKey| match state.tasks.get(key) {
         Some(task) if state.queued_tasks.contains(key) => task.priority_class(),
@@ -63,12 +66,18 @@ pub(super) fn preemption_commands(
             task.priority_class() < highest_class
                 || borrowers.contains(&task.key)
                 || is_contested_trial(task)
+                || !awaited.is_empty() && task.has_saved_checkpoint()
         })
         .peekable();
     candidates.peek()?;
 
+    let has_its_turn = |key: &AttemptKey| {
+        let held = state.attempt(key).map(|(_, it)| it.allocation_time(state.clock, now));
+        turns.protected.contains(key) && held.is_some_and(|held| held.0 < TASK_TURN_MS)
+    };
     let running: Vec<PreemptibleAttempt> = candidates
         .filter_map(|task| preemptible_attempt(state, now, task))
+        .filter(|candidate| !has_its_turn(&candidate.attempt))
         .map(|candidate| {
             let borrowed_from = lenders.get(&candidate.attempt).map(|&task| task.clone());
             PreemptibleAttempt { borrowed_from, ..candidate }
@@ -90,7 +99,7 @@ pub(super) fn preemption_commands(
         });
         PreemptibleAttempt { was_recently_preempted, ..candidate.clone() }
     });
-    let (for_awaited, running) = (unprotected(for_awaited.collect()), unprotected(running));
+    let (mut for_awaited, running) = (unprotected(for_awaited.collect()), unprotected(running));
     if running.is_empty() && for_awaited.is_empty() {
         return Some(Vec::new());
     }
@@ -110,6 +119,19 @@ pub(super) fn preemption_commands(
     let mut preemptions = Vec::new();
     if !for_awaited.is_empty() {
         preemptions = preempt(&fleet, queue, &for_awaited, awaited_class, &options);
+    }
+    // Against tasks that have saved, a server that stays loaded counts one class higher.
+    for_awaited.retain(|it| {
+        state.tasks.get(&it.attempt.task).is_some_and(|task| task.has_saved_checkpoint())
+    });
+    if preemptions.is_empty() && !for_awaited.is_empty() {
+        let raised_class = |demand: &Demand| match awaited_class(demand) {
+            own if own > i32::MIN && state.is_replica_that_stays_loaded(&demand.key) => {
+                own.saturating_add(1)
+            }
+            _ => i32::MIN,
+        };
+        preemptions = preempt(&fleet, queue, &for_awaited, raised_class, &options);
     }
     if preemptions.is_empty() {
         preemptions = preempt(&fleet, queue, &running, preempting_class, &options);
@@ -180,10 +202,7 @@ fn protection_period(task: &Task) -> DurationMs {
 /// Like [`protection_period`], against a replica for which requests wait. Only the preemptions since the task
 /// last saved count, because the others have cost it nothing.
 fn protection_from_requests(task: &Task) -> DurationMs {
-    let has_saved = |attempt: &Attempt| {
-        attempt.checkpoints.as_ref().is_some_and(|it| it.newest_complete.is_some())
-    };
-    match task.attempts.iter().rposition(has_saved) {
+    match task.attempts.iter().rposition(Attempt::has_saved_checkpoint) {
         Some(last) => doubling_period(&task.attempts[last + 1..], SAVING_PROTECTION_MS),
         None => protection_period(task),
     }
@@ -268,7 +287,7 @@ mod tests {
             now,
             &cluster_snapshot(&env.state),
             &queue,
-            &BTreeSet::new(),
+            &TurnQueue::default(),
         )
         .unwrap_or_default()
     }
@@ -298,9 +317,10 @@ mod tests {
     fn awaited_task_overrides_the_protection_only_of_a_task_that_saves() {
         let (mut env, first) = contended("w-1/plain");
         let preempts = |env: &StateFixture| {
-            let (now, awaited) = (env.state.clock.elapsed, [task("w-1/urgent")].into());
+            let (now, mut turns) = (env.state.clock.elapsed, TurnQueue::default());
+            turns.awaited.insert(task("w-1/urgent"));
             let queue = ready_demands(&env.state, now, 100).demands;
-            preemption_commands(&env.state, now, &cluster_snapshot(&env.state), &queue, &awaited)
+            preemption_commands(&env.state, now, &cluster_snapshot(&env.state), &queue, &turns)
                 .unwrap_or_default()
         };
         let restart = |env: &mut StateFixture, attempt| {
@@ -342,7 +362,7 @@ mod tests {
                 now,
                 &cluster_snapshot(&env.state),
                 &queue,
-                &BTreeSet::new()
+                &TurnQueue::default()
             ),
             None
         );

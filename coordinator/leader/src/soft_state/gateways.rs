@@ -62,7 +62,7 @@ impl LeaderSoftState {
         self.with_inner(|inner| inner.revisions.retain(|(key, _), _| keep(key)));
         self.with_serving_memory(|memory| {
             memory.replica_needs.retain(|key, _| keep(key));
-            memory.turns.retain(|key, _| keep(key));
+            memory.last_starts.retain(|key, _| keep(key));
         });
     }
 

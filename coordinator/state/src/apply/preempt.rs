@@ -7,7 +7,7 @@ use runyard_pipeline_model::Priority;
 use runyard_types::{AttemptKey, Cause, Parent, TaskKey};
 
 use crate::command::{LendReservation, Preempt};
-use crate::entity::{PreemptionReservation, Task};
+use crate::entity::{Attempt, Deployment, PreemptionReservation, Revision, Task};
 use crate::error::CommandError;
 use crate::event::EventKind;
 use crate::state::{ApplyContext, CommandReply, State};
@@ -26,9 +26,24 @@ enum PreemptionGround {
     Borrower,
     /// The attempt is another user's trial. Only the leader knows the users' shares.
     Trial,
+    /// The task is a replica that stays loaded, and the attempt can resume. Only the leader knows
+    /// whether requests wait.
+    Checkpoint,
+}
+
+impl Attempt {
+    /// Returns whether the attempt has saved a complete checkpoint.
+    pub fn has_saved_checkpoint(&self) -> bool {
+        self.checkpoints.as_ref().is_some_and(|it| it.newest_complete.is_some())
+    }
 }
 
 impl Task {
+    /// Returns whether any attempt has saved a complete checkpoint.
+    pub fn has_saved_checkpoint(&self) -> bool {
+        self.attempts.iter().any(Attempt::has_saved_checkpoint)
+    }
+
     /// Returns the task's rank in the queue: its priority class, or more than any for a replica that
     /// is not of the low class.
     pub fn queue_class(&self) -> i32 {
@@ -60,6 +75,19 @@ pub(super) fn replica_priority(priority: Option<Priority>) -> i32 {
 }
 
 impl State {
+    /// Returns the deployment and the revision of a task that is a replica.
+    pub fn revision_of_replica(&self, key: &TaskKey) -> Option<(&Deployment, &Revision)> {
+        let Parent::Revision { deployment, revision } = &key.parent else { return None };
+        let deployment: &Deployment = self.deployment(&key.project, deployment)?;
+        Some((deployment, deployment.revision(*revision)?))
+    }
+
+    /// Returns whether the task is a replica with `scale-down-after: never`, which needs state version 9.
+    pub fn is_replica_that_stays_loaded(&self, key: &TaskKey) -> bool {
+        let rule = self.revision_of_replica(key).and_then(|(_, revision)| revision.autoscale());
+        rule.is_some_and(|rule| rule.stays_loaded())
+    }
+
     pub(crate) fn preempt(
         &mut self,
         ctx: &mut ApplyContext,
@@ -82,6 +110,7 @@ impl State {
             let ground = match ground {
                 PreemptionGround::LowerClass => None,
                 PreemptionGround::Borrower => Some("whose reserved resources it borrowed"),
+                PreemptionGround::Checkpoint => Some("for which requests wait"),
                 PreemptionGround::Trial => Some(
                     "whose owner is below their fair share, while this trial is beyond its owner's",
                 ),
@@ -144,6 +173,12 @@ impl State {
         if victim.priority_class() < preemptor.priority_class() {
             return Some(PreemptionGround::LowerClass);
         }
+        if victim.priority_class() == preemptor.priority_class()
+            && victim.has_saved_checkpoint()
+            && self.is_replica_that_stays_loaded(&preemptor.key)
+        {
+            return Some(PreemptionGround::Checkpoint);
+        }
         if !self.version_preempts_within_class()
             || victim.priority_class() > preemptor.priority_class()
             || preemptor.key.run().is_none()
@@ -203,6 +238,7 @@ impl State {
             PreemptionGround::LowerClass => "lower-priority work",
             PreemptionGround::Borrower => "work that borrowed its reserved resources",
             PreemptionGround::Trial => "sweep work beyond its owner's share",
+            PreemptionGround::Checkpoint => "work that has saved a checkpoint",
         };
         match grounds.iter().map(describe).collect::<Vec<_>>()[..] {
             [] => "other work".to_owned(),

@@ -44,8 +44,8 @@ const ALLOWED: &[(&str, &str)] = &[
     ),
     (
         "runyard-leader",
-        "blobs consensus encryption examples pipeline proto remote replication requirements \
-         scheduler state support text transport tuning types",
+        "blobs consensus encryption examples pipeline planted proto remote replication \
+         requirements scheduler state support text transport tuning types",
     ),
     (
         "runyard-stage-cache",

@@ -16,7 +16,7 @@ use runyard_test_state::StateFixture;
 use runyard_types::{AttemptKey, Cause, NodeName, Outcome, ProjectName, TaskKey, WorkerKey};
 
 use super::routes;
-use crate::deploy::deployment_commands;
+use crate::deploy::{CAPACITY_CHECK, deployment_commands};
 use crate::drain::due_evictions;
 use crate::release::NoSnapshots;
 use crate::scheduling::demands::ready_demands;
@@ -283,19 +283,16 @@ impl Fleet {
         let state = self.env.state.clone();
         let now = state.clock.elapsed;
         let no_file = |_: &_, _, _: &str| Err(String::new());
+        // The pass would free capacity only once per second of real time.
+        self.soft_state.make_due(CAPACITY_CHECK);
         let (mut commands, _) =
             deployment_commands(&self.soft_state, &state, now, &no_file, &NoSnapshots);
-        // The pass does this only once per second of real time.
-        commands.extend(crate::deploy::capacity::free_capacity_command(
-            &self.soft_state,
-            &state,
-            now,
-        ));
         commands.extend(due_evictions(&self.soft_state, &state, now));
         // An outdated command is refused, as in a real cluster.
         commands.into_iter().for_each(|command| drop(self.env.apply(command)));
 
-        let demands = ready_demands(&self.env.state, now, usize::MAX).demands;
+        let mut demands = ready_demands(&self.env.state, now, usize::MAX).demands;
+        self.soft_state.with_serving_memory(|it| it.turn_queue.put_granted_first(&mut demands));
         let plan = schedule(&cluster_snapshot(&self.env.state), &demands, &PassOptions::default());
         for placement in plan.placements {
             self.env.place_on(&placement.task.to_string(), &placement.workers[0].devices[0]);

@@ -1,11 +1,15 @@
 //! Tests how deployments and tasks share GPUs.
 
-use runyard_state::entity::TaskState;
+use runyard_state::entity::{RevisionState, TaskState};
+use runyard_state::{Command, SaveCheckpoint};
 use runyard_test_state::task;
+use runyard_types::{AttemptKey, Digest, WorkerKey};
 
 use super::fleet::Fleet;
 use crate::deploy::held_gpus::priority_remedy;
 use crate::scheduling::demands::demand;
+use crate::scheduling::placement::place_queued_tasks;
+use crate::scheduling::preempt::PREEMPTION_CHECK;
 
 const ELASTIC: &str = "replicas: { min: 0, max: 1, target-concurrency: 4, scale-down-after: 1h }";
 
@@ -137,7 +141,7 @@ fn only_a_stages_own_priority_lets_its_waiting_replica_preempt() {
     let seen = |fleet: &Fleet| {
         let (state, key) = (&fleet.env.state, replica("a"));
         let is_awaited =
-            fleet.soft_state.with_serving_memory(|it| it.awaited_replicas.contains(&key));
+            fleet.soft_state.with_serving_memory(|it| it.turn_queue.awaited.contains(&key));
         (
             state.tasks[&key].priority_class(),
             is_awaited,
@@ -158,4 +162,78 @@ fn only_a_stages_own_priority_lets_its_waiting_replica_preempt() {
     assert!(matches!(seen(&fleet), (1, true, Some(text)) if text.starts_with("it preempts")));
     ask(&mut fleet, &[], 2);
     assert!(matches!(seen(&fleet), (1, false, _)));
+}
+
+#[test]
+fn task_behind_steady_traffic_starts_when_its_wait_is_over() {
+    for (own, wait_seconds) in [("", 120), ("priority: high", 300)] {
+        let mut fleet = serving(1, &[("a", own)]);
+        train(&mut fleet, "normal");
+        ask(&mut fleet, &["a"], wait_seconds - 5);
+        assert!(!trains(&fleet), "{own}");
+        ask(&mut fleet, &["a"], 10);
+        assert!(trains(&fleet), "{own}");
+    }
+}
+
+#[test]
+fn release_of_a_sleeping_model_gets_a_turn_and_leaves_the_old_revision_asleep() {
+    let mut fleet = serving(1, &[("a", ""), ("b", "")]);
+    ask(&mut fleet, &["b"], 5);
+    fleet.submit_as("a", "", "new", ELASTIC);
+    ask(&mut fleet, &["b"], 20);
+
+    assert!(fleet.has_state(2, RevisionState::Serving));
+    assert!(fleet.has_state(1, RevisionState::Retired));
+    assert_eq!(fleet.env.state.tasks[&replica("a")].attempts.len(), 1);
+}
+
+#[test]
+fn release_behind_a_long_training_does_not_time_out() {
+    let mut fleet = serving(1, &[("a", "")]);
+    train(&mut fleet, "normal");
+    fleet.run_until(trains);
+    fleet.submit_as("a", "", "new", ELASTIC);
+    fleet.run_for(2);
+    fleet.env.pass(3 * 3_600_000);
+    fleet.run_for(2);
+    assert!(fleet.has_state(2, RevisionState::Starting));
+}
+
+#[test]
+fn request_for_a_server_that_stays_loaded_preempts_only_a_training_that_has_saved() {
+    let mut fleet = Fleet::with_gpus(&[1]);
+    let stage = fleet.submit_as("a", "", "server", &ELASTIC.replace("1h", "never"));
+    fleet.finish(&stage);
+    fleet.env.submit(
+        "version: 3\nname: t\nstages: { a: { run: x, checkpoint: ckpt, resources: { gpu: 1 } } }\n",
+    );
+    fleet.env.queue("t-1/a", Vec::new());
+    fleet.run_until(trains);
+
+    let sender = tokio::sync::mpsc::channel(1).0;
+    fleet.soft_state.open_session(&"n1".parse().unwrap(), sender, &Default::default());
+    let preempts = |fleet: &mut Fleet| {
+        fleet.soft_state.make_due(PREEMPTION_CHECK);
+        let now = fleet.env.state.clock.elapsed;
+        let (entries, _) = place_queued_tasks(&fleet.soft_state, &fleet.env.state, now);
+        let preemption = entries.into_iter().flatten().find(|it| matches!(it, Command::Preempt(_)));
+        preemption.is_some_and(|command| fleet.env.apply(command).outcome.is_ok())
+    };
+    ask(&mut fleet, &["a"], 5);
+    assert!(!preempts(&mut fleet));
+
+    let saved_at = fleet.env.state.clock.wall;
+    fleet.env.ok(Command::SaveCheckpoint(SaveCheckpoint {
+        worker: WorkerKey { attempt: AttemptKey { task: task("t-1/a"), number: 1 }, rank: 0 },
+        step: "1".into(),
+        saved_at,
+        root: Digest::of(b"checkpoint"),
+        bytes: 1,
+        metrics: None,
+    }));
+    ask(&mut fleet, &[], 2);
+    assert!(!preempts(&mut fleet), "no request waits");
+    ask(&mut fleet, &["a"], 2);
+    assert!(preempts(&mut fleet));
 }
