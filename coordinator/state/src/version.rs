@@ -255,7 +255,7 @@ pub(crate) const V8: u32 = 8;
 /// * A user token has the sessions of the browsers that logged in with it.
 /// * A replica's attempt records that it listens only on loopback.
 /// * A deploy stage makes its deployment private or `public`. Disabling its keys does not open a private one.
-/// * A range of replicas can have `scale-down-after: never`.
+/// * A range of replicas can have `scale-down-after: never`. They may preempt tasks of their class that have saved a checkpoint.
 /// * A revision has its declared `adapters`, and its server's `served-name`.
 pub(crate) const V9: u32 = 9;
 

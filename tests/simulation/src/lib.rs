@@ -48,6 +48,7 @@ mod summary;
 mod sweeps;
 mod traffic;
 mod trial;
+pub mod turns;
 mod upgrade;
 mod wire;
 mod world;

@@ -8,9 +8,10 @@ use runyard_planted::plant;
 
 use crate::admin_actions::has_releases;
 use crate::summary::{InvariantViolation, SimOptions};
+use crate::turns;
 use crate::world::run;
 
-const BUGS: [(&str, Bug); 20] = [
+const BUGS: [(&str, Bug); 22] = [
     ("ack-before-sync", Bug::AckBeforeSync),
     ("stale-read", Bug::StaleRead),
     ("lost-fence", Bug::LostFence),
@@ -31,6 +32,8 @@ const BUGS: [(&str, Bug); 20] = [
     ("waiting-release-blocks", Bug::WaitingReleaseBlocks),
     ("unchanged-release-deploys", Bug::UnchangedReleaseDeploys),
     ("production-not-compared", Bug::ProductionNotCompared),
+    ("empty-revision-stays-warm", Bug::EmptyRevisionStaysWarm),
+    ("release-gets-no-turn", Bug::ReleaseGetsNoTurn),
 ];
 
 /// The names that [`detect`] accepts.
@@ -52,6 +55,9 @@ std::thread_local! {
 /// history also fails without the bug, or if a bug of one release rule trips another check.
 pub fn detect(name: &str, options: SimOptions) -> Option<InvariantViolation> {
     let (_, bug) = BUGS.into_iter().find(|(known, _)| *known == name)?;
+    if matches!(bug, Bug::EmptyRevisionStaysWarm | Bug::ReleaseGetsNoTurn) {
+        return detect_in_turns(bug, options);
+    }
     let rule = release_rule(bug);
     if rule.is_some() && !has_releases(options.seed) {
         return None;
@@ -70,6 +76,16 @@ pub fn detect(name: &str, options: SimOptions) -> Option<InvariantViolation> {
     let is_expected =
         rule.is_none_or(|rule| violation.what.starts_with(&format!("release rule {rule}:")));
     (is_expected && run(options).is_ok()).then_some(violation)
+}
+
+fn detect_in_turns(bug: Bug, options: SimOptions) -> Option<InvariantViolation> {
+    plant(Some(bug));
+    let result = turns::run(options.seed);
+    plant(None);
+
+    let what = result.err()?;
+    turns::run(options.seed).ok()?;
+    Some(InvariantViolation { options, step: 0, at_ms: 0, what })
 }
 
 #[cfg(not(feature = "planted-bugs"))]

@@ -4,3 +4,4 @@
 mod planted;
 mod regressions;
 mod seeds;
+mod turns;
