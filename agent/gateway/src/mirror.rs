@@ -43,7 +43,7 @@ pub(crate) fn copy(
 
     let mut observation = deployment.watch.begin_copy_observation(original, shadow.number);
     let mut parts = request.parts.clone();
-    let (grpc, class) = (request.grpc, primary.class);
+    let (grpc, model, class) = (request.grpc, request.model.clone(), primary.class);
     let body = request.body.copy_when_complete(BODY_MAX);
     parts.headers.insert(headers::SHADOW, HeaderValue::from_static("1"));
 
@@ -60,7 +60,8 @@ pub(crate) fn copy(
         attempt.observation = Some(observation);
         attempt.is_hidden_from_client = true;
         let body = ReplayableBody::from_chunks(chunks);
-        send(&upstream, UpstreamRequest { parts, body, grpc, is_upgrade: false }, attempt).await;
+        let request = UpstreamRequest { parts, body, grpc, model, is_upgrade: false };
+        send(&upstream, request, attempt).await;
     });
 }
 

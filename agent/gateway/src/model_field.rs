@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use bytes::BytesMut;
 use http::{HeaderMap, StatusCode, header};
 use runyard_capture::multipart;
 use serde::Deserialize;
@@ -14,7 +15,7 @@ use crate::response::Refusal;
 const MODEL_BYTES_MAX: usize = 256;
 
 /// A body's `model`, and where it is written.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct ModelField {
     pub(crate) value: String,
     /// In JSON, this leaves out the quotes.
@@ -72,8 +73,36 @@ impl ModelField {
     }
 
     /// Writes `name`, which needs no escapes, in place of the value.
-    pub(crate) fn replace(&self, body: &mut Vec<u8>, name: &str) {
+    pub(crate) fn replace(&mut self, body: &mut Vec<u8>, name: &str) {
         body.splice(self.position.clone(), name.bytes());
+        self.position.end = self.position.start + name.len();
+        name.clone_into(&mut self.value);
+    }
+
+    /// Returns the change that gives the body this `name`, unless it has it.
+    pub(crate) fn renaming(&self, name: &str) -> Option<Box<Renaming>> {
+        (name != self.value)
+            .then(|| Box::new(Renaming { name: name.to_owned(), position: self.position.clone() }))
+    }
+}
+
+/// Another `model` for one attempt, whose revision expects another name than the main one.
+#[derive(Debug)]
+pub(crate) struct Renaming {
+    name: String,
+    position: Range<usize>,
+}
+
+impl Renaming {
+    pub(crate) fn new_length(&self, length: u64) -> u64 {
+        (length + self.name.len() as u64).saturating_sub(self.position.len() as u64)
+    }
+
+    /// Writes the whole `body` with the new name.
+    pub(crate) fn write(&self, body: &[u8], output: &mut BytesMut) {
+        output.extend_from_slice(body.get(..self.position.start).unwrap_or_default());
+        output.extend_from_slice(self.name.as_bytes());
+        output.extend_from_slice(body.get(self.position.end..).unwrap_or_default());
     }
 }
 

@@ -24,7 +24,12 @@ const MODELS_PATH: &str = "/v1/models";
 /// What becomes of a request to `/v1`.
 pub(crate) enum OpenAiRequest {
     Answered(Response<ResponseBody>),
-    Forwarded { deployment: Arc<Deployment>, adapter: Option<Arc<str>>, body: ReplayableBody },
+    Forwarded {
+        deployment: Arc<Deployment>,
+        adapter: Option<Arc<str>>,
+        model: Option<ModelField>,
+        body: ReplayableBody,
+    },
 }
 
 /// The deployments that one request can name.
@@ -71,7 +76,7 @@ pub(crate) async fn route(
     }
 
     let mut body = memory.read(body).await?;
-    let model = ModelField::find(&request.headers, &body.bytes)?;
+    let mut model = ModelField::find(&request.headers, &body.bytes)?;
     let (entry, adapter) = scope.find(&model.value)?;
     let (deployment, adapter) = (Arc::clone(&entry.deployment), adapter.cloned());
 
@@ -81,7 +86,8 @@ pub(crate) async fn route(
         request.headers.insert(header::CONTENT_LENGTH, body.bytes.len().into());
     }
     deployment.body_memory.take_over(&mut body)?;
-    Ok(OpenAiRequest::Forwarded { deployment, adapter, body: body.into() })
+    let model = adapter.is_none().then_some(model);
+    Ok(OpenAiRequest::Forwarded { deployment, adapter, model, body: body.into() })
 }
 
 impl ModelScope<'_> {

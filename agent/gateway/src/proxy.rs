@@ -24,6 +24,7 @@ use crate::exchange::RequestAttempt;
 use crate::grpc::{self, GrpcCall};
 use crate::headers::{self, ClientOrigin};
 use crate::keys::PresentedKeys;
+use crate::model_field::ModelField;
 use crate::openai_address::{self, OpenAiRequest};
 use crate::request_body::ReplayableBody;
 use crate::response::{self, ErrorForm, Refusal};
@@ -64,6 +65,7 @@ struct RoutedRequest {
     is_prefixed: bool,
     grpc_target: Option<String>,
     adapter: Option<Arc<str>>,
+    model: Option<ModelField>,
 }
 
 impl Proxy {
@@ -139,8 +141,16 @@ impl Proxy {
             ControlFlow::Continue(routed) => routed,
             ControlFlow::Break(response) => return response,
         };
-        let RoutedRequest { deployment, keys, body, error_form, is_prefixed, grpc_target, adapter } =
-            routed;
+        let RoutedRequest {
+            deployment,
+            keys,
+            body,
+            error_form,
+            is_prefixed,
+            grpc_target,
+            adapter,
+            model,
+        } = routed;
         let original_uri = is_prefixed.then(|| {
             let stripped = routing::strip_prefix(&parts.uri);
             std::mem::replace(&mut parts.uri, stripped)
@@ -173,7 +183,7 @@ impl Proxy {
         let grpc = is_grpc.then(|| GrpcCall {
             compares_revisions: deployment.traffic_split().compares_revisions(),
         });
-        let request = UpstreamRequest { parts, body, is_upgrade, grpc };
+        let request = UpstreamRequest { parts, body, is_upgrade, grpc, model };
 
         // A preview is a tester's request, which must not become training data.
         let is_preview = matches!(selection, RevisionSelection::Preview(_));
@@ -230,7 +240,7 @@ impl Proxy {
             (keys, destination)
         };
         let mut error_form = if is_grpc { ErrorForm::Grpc } else { ErrorForm::Json };
-        let (mut body, mut adapter) = (body.clone(), None);
+        let (mut body, mut adapter, mut model) = (body.clone(), None, None);
 
         let (deployment, is_prefixed, grpc_target) = match destination {
             Ok(Destination::Unprefixed(deployment)) => (deployment, false, None),
@@ -241,8 +251,13 @@ impl Proxy {
                 let table = self.routing_table.load_full();
                 let routing = openai_address::route(&table, &self.body_memory, &keys, parts, &body);
                 match Box::pin(routing).await {
-                    Ok(OpenAiRequest::Forwarded { deployment, adapter: named, body: whole }) => {
-                        (body, adapter) = (whole, named);
+                    Ok(OpenAiRequest::Forwarded {
+                        deployment,
+                        adapter: named,
+                        model: field,
+                        body: whole,
+                    }) => {
+                        (body, adapter, model) = (whole, named, field);
                         (deployment, false, None)
                     }
                     Ok(OpenAiRequest::Answered(response)) => return ControlFlow::Break(response),
@@ -260,6 +275,7 @@ impl Proxy {
             is_prefixed,
             grpc_target,
             adapter,
+            model,
         })
     }
 

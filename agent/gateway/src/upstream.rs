@@ -25,6 +25,7 @@ pub(crate) use self::http2::hyper_client;
 use crate::exchange::RequestAttempt;
 use crate::grpc::GrpcCall;
 use crate::headers;
+use crate::model_field::{ModelField, Renaming};
 use crate::outcome::RequestEnding;
 use crate::request_body::{AwaitedParty, ReplayableBody};
 use crate::revision::Revision;
@@ -39,6 +40,8 @@ pub(crate) struct UpstreamRequest {
     pub(crate) body: ReplayableBody,
     pub(crate) is_upgrade: bool,
     pub(crate) grpc: Option<GrpcCall>,
+    /// Set for a request to `/v1` that names no adapter. Its body is one frame.
+    pub(crate) model: Option<ModelField>,
 }
 
 impl UpstreamRequest {
@@ -49,6 +52,13 @@ impl UpstreamRequest {
             && (method.is_idempotent()
                 || matches!(*method, Method::POST | Method::PATCH)
                     && revision.spec().traffic.retry_post)
+    }
+
+    /// Returns the change that the attempt's revision needs, because it has another `served-name`.
+    fn renaming(&self, attempt: &RequestAttempt) -> Option<Box<Renaming>> {
+        let (model, spec) = (self.model.as_ref()?, attempt.revision.spec());
+        let own_name = spec.traffic.served_name.as_deref();
+        model.renaming(own_name.unwrap_or(attempt.deployment.name.as_str()))
     }
 
     /// Returns the failure that the head of `response` shows, if any.

@@ -18,6 +18,7 @@ use crate::body::BoxError;
 use crate::connection_pool::{ConnectionPool, OpenCheck, ReplicaConnection};
 use crate::dial::ReplicaStream;
 use crate::exchange::RequestAttempt;
+use crate::model_field::Renaming;
 use crate::request_body::AttemptBody;
 
 /// How long the body of a request with `Expect` waits for the server's consent. Some never give it.
@@ -29,7 +30,6 @@ pub(super) async fn send(
     request: &UpstreamRequest,
     attempt: &mut RequestAttempt,
 ) -> Result<Response<Http1Exchange>, SendError> {
-    let address = &attempt.replica.spec.address;
     let is_repeatable = attempt.spare_tries > 0 && request.is_repeatable(&attempt.revision);
     let check = if is_repeatable { OpenCheck::LastPoll } else { OpenCheck::Kernel };
     let mut idle = attempt.replica.connection_pool.take(attempt.started, check);
@@ -46,7 +46,7 @@ pub(super) async fn send(
         };
         attempt.is_connecting = false;
 
-        let mut exchange = Http1Exchange::new(connection, request, address);
+        let mut exchange = Http1Exchange::new(connection, request, attempt);
         let error = match poll_fn(|context| exchange.poll_head(request, context)).await {
             Ok(head) => return Ok(head.map(|()| exchange)),
             Err(error) => error,
@@ -69,6 +69,7 @@ pub(crate) struct Http1Exchange {
     connection: Box<ReplicaConnection>,
     /// The part of the request body that is not encoded yet.
     upload: Option<AttemptBody>,
+    renaming: Option<Box<Renaming>>,
     is_chunked: bool,
     /// Runs while the upload waits for `100 Continue`. The client is not asked for it until then.
     continue_timer: Option<Pin<Box<Sleep>>>,
@@ -84,17 +85,20 @@ impl Http1Exchange {
     fn new(
         mut connection: Box<ReplicaConnection>,
         request: &UpstreamRequest,
-        address: &str,
+        attempt: &RequestAttempt,
     ) -> Self {
         let body = request.body.begin_attempt();
-        let length = body.size_hint().exact();
-        encode::head(&mut connection.output, &request.parts, address, length);
+        let renaming = request.renaming(attempt);
+        let new_length = |length: u64| renaming.as_ref().map_or(length, |it| it.new_length(length));
+        let length = body.size_hint().exact().map(new_length);
+        encode::head(&mut connection.output, &request.parts, &attempt.replica.spec.address, length);
 
         let expects_continue =
             length != Some(0) && request.parts.headers.contains_key(header::EXPECT);
         Self {
             connection,
             upload: (length != Some(0)).then_some(body),
+            renaming,
             is_chunked: length.is_none(),
             continue_timer: expects_continue.then(|| Box::pin(tokio::time::sleep(CONTINUE_WAIT))),
             is_head_unsent: true,
@@ -205,7 +209,10 @@ impl Http1Exchange {
         if self.is_chunked {
             encode::chunk(&mut self.connection.output, frame.as_ref());
         } else if let Some(data) = data {
-            self.connection.output.extend_from_slice(data);
+            match &self.renaming {
+                Some(renaming) => renaming.write(data, &mut self.connection.output),
+                None => self.connection.output.extend_from_slice(data),
+            }
         }
         if data.is_none() {
             self.upload = None;

@@ -197,6 +197,30 @@ async fn only_a_valid_key_lists_closed_models_and_lets_a_page_read_the_gateways_
 }
 
 #[tokio::test]
+async fn each_revision_of_a_rollout_gets_its_own_served_name() {
+    let (old, new) = (server("old").await, server("new").await);
+    let names = [None, Some("Qwen/Qwen3-8B"), Some("Q")];
+    for [old_name, new_name] in [[0, 1], [1, 2], [1, 0]].map(|pair| pair.map(|it| names[it])) {
+        let mut chat = named("chat", &old);
+        chat.revisions = vec![revision(1, 600, &[old.address]), revision(2, 400, &[new.address])];
+        chat.revisions[0].traffic.served_name = old_name.map(Into::into);
+        chat.revisions[1].traffic.served_name = new_name.map(Into::into);
+        let env = Env::serving(vec![chat]).await;
+
+        let mut servers = BTreeSet::new();
+        for _ in 0..60 {
+            let (_, answer) = ask(&env, "none", "chat").await;
+            let name = if answer["server"] == "old" { old_name } else { new_name };
+            let sent =
+                json!({ "messages": [{ "model": "other" }], "model": name.unwrap_or("chat") });
+            assert_eq!(answer["body"], sent.to_string());
+            servers.insert(answer["server"].to_string());
+        }
+        assert_eq!(servers.len(), 2);
+    }
+}
+
+#[tokio::test]
 async fn existing_routes_win_but_not_over_the_key_of_another_project() {
     let (ours, v1, hosted) = (server("ours").await, server("v1").await, server("hosted").await);
     let chat = Route { keys: vec![key("team", true)], ..named("chat@lab", &ours) };
