@@ -3,13 +3,14 @@
 use std::future::ready;
 
 use http::request::Parts;
-use http::{HeaderValue, Response, header};
+use http::{HeaderValue, Response, StatusCode, header};
 use http_body_util::BodyExt as _;
 use serde_json::json;
 
 use crate::body::{ResponseBody, full_body};
 use crate::health::RequestClass;
-use crate::{grpc, preflight, response};
+use crate::response::{self, ErrorForm, Refusal};
+use crate::{grpc, preflight};
 
 /// Returns whether a request is a poll. Clients need the server's own answer to a preflight, and its
 /// list of models even if that is the readiness path.
@@ -21,6 +22,12 @@ pub(crate) fn is_poll(request: &Parts, class: RequestClass) -> bool {
 
 /// Answers a poll of a sleeping model, in a form that the monitor can read.
 pub(crate) fn answer(request: &Parts, is_grpc: bool) -> Response<ResponseBody> {
+    // A client would repeat a `Watch` that ends well at once. After UNIMPLEMENTED, it assumes health.
+    if is_grpc && request.uri.path() != grpc::HEALTH_PATH {
+        let error = "the model is asleep, and only `Check` is answered for it";
+        return Refusal::new(StatusCode::NOT_FOUND, error).into_response(ErrorForm::Grpc);
+    }
+
     let (body, content_type) = if is_grpc {
         let (message, trailers) = grpc::serving_response();
         let body = full_body(message).with_trailers(ready(Some(Ok(trailers))));

@@ -225,7 +225,7 @@ fn route_revision(
         checked_by_agent: options.ready_check.is_some(),
         autoscaled: revision.autoscale().is_some(),
         started: revision.state != RevisionState::Starting,
-        awaited: revision.state.is_rolling()
+        awaited: revision.state == RevisionState::Starting
             && stopped.is_some_and(|stopped| stopped.autoscale().is_some()),
         traffic_json: json_unless_default(&options.traffic),
         watch_json: json_unless_default(&options.watch),

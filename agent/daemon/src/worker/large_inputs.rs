@@ -63,11 +63,12 @@ impl<'a> TreePlacer<'a> {
         let shared = self.shared.get_or_insert_with(new_shared).clone();
         let method = self.method(tree, dest);
         if method.is_none() {
-            let fits_twice = self.evict_for(tree.bytes()).await? / 2 >= tree.bytes();
-            // A replica copies from the cache, which then keeps that copy for its next start.
+            let free_bytes = self.evict_for(tree.bytes()).await?;
+            // A replica copies from the cache, which then keeps that copy for its next start. The
+            // cache cannot evict the original meanwhile, so the two must not fill the disk.
             let is_replica = self.job.spec().serve.is_some() && !self.job.is_private_server();
-            if !(is_replica && fits_twice) {
-                return self.copy(label, tree, dest, fits_twice).await;
+            if !is_replica || free_bytes / 3 < tree.bytes() {
+                return self.copy(label, tree, dest, free_bytes / 2 >= tree.bytes()).await;
             }
         }
 

@@ -201,5 +201,6 @@ async fn gateway_answers_the_health_check_of_a_sleeping_model() {
     (asleep.grpc, asleep.autoscaled, asleep.is_past_startup) = (true, true, true);
     env.gateway.set_routes(vec![route(1, vec![asleep])]);
     assert_eq!(call(&env, "/grpc.health.v1.Health/Check", None).await, 0);
+    assert_eq!(call(&env, "/grpc.health.v1.Health/Watch", None).await, 12);
     assert_eq!(env.report(1).concurrency, 0);
 }
