@@ -104,7 +104,11 @@ fn record_start(
             let placed = placed_replicas(state, deployment, revision);
             let started_at = placed.filter_map(|task| task.attempts.last()?.started_at).max();
             start.ready_at = now;
-            start.duration_ms = started_at.map_or(0, |at| time_since(now, state, at).0);
+            // A new leader or a restarted gateway finds a replica ready long after its start.
+            let duration = started_at.map(|at| time_since(now, state, at));
+            if let Some(duration) = duration.filter(|it| *it <= revision.spec.ready_within) {
+                start.duration_ms = duration.0;
+            }
         }
     });
 }

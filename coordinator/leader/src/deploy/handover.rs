@@ -190,7 +190,10 @@ fn claimants<'a>(
         let Some(since) = next.waiting_since.get(&demand.key) else { continue };
         let Some(task) = state.tasks.get(&demand.key) else { continue };
         let revision = state.revision_of_replica(&task.key);
-        let need = revision.map_or(Need::Task, |it| replica_need(soft_state, state, it));
+        let need = match revision {
+            Some(revision) => replica_need(soft_state, state, revision),
+            None => task_need(state, task),
+        };
 
         let patience_ms = need.patience_ms(/* is_outranked */ false);
         let mut due_ms = patience_ms.map_or(u64::MAX, |it| since.0.saturating_add(it));
@@ -206,7 +209,8 @@ fn claimants<'a>(
                     .is_none_or(|it| it.capacity() == ReplicaCapacity::None)
         });
         let waited_ms = now.0.saturating_sub(since.0);
-        let claim = Claim { need, class: task.priority_class(), waited_ms };
+        let has_run = !task.attempts.is_empty();
+        let claim = Claim { need, class: task.priority_class(), waited_ms, has_run };
         let is_promised = earlier.granted.contains(&task.key) || !demand.promised_nodes.is_empty();
         ranked
             .push(((!is_promised, due_ms), Claimant { demand, task, claim, revision, takes_over }));
@@ -214,6 +218,15 @@ fn claimants<'a>(
 
     ranked.sort_by_key(|(rank, _)| *rank);
     ranked.into_iter().map(|(_, claimant)| claimant).collect()
+}
+
+/// A task whose stage is running does not wait only for holders. Otherwise a sweep's backlog would take
+/// every busy model's GPU, however many it already has.
+fn task_need(state: &State, task: &Task) -> Need {
+    let siblings = (state.active_tasks.iter())
+        .filter(|key| key.project == task.key.project && key.parent == task.key.parent);
+    let mut attempts = siblings.filter_map(|key| state.tasks.get(key)?.attempts.last());
+    if attempts.any(|it| it.outcome.is_none()) { Need::Standby } else { Need::Task }
 }
 
 fn replica_need(
@@ -270,6 +283,7 @@ fn spare_replicas<'a>(
                 let holder = can_yield.then(|| Holder::Replica {
                     class: task.priority_class(),
                     age_ms: age_ms(state, now, task),
+                    stays_loaded: rule.stays_loaded(),
                     turn: turn_of(soft_state, now, (deployment, revision), tasks.len(), position),
                 });
                 spare.push(Spare { deployment, revision, tasks: vec![task], position, holder });

@@ -32,7 +32,7 @@ pub(super) enum Need {
     Task,
     /// A further replica for a model that has too many requests.
     Load,
-    /// A replica for which nothing waits.
+    /// A replica for which nothing waits, or a task that can follow another of its stage, as in a sweep.
     Standby,
 }
 
@@ -42,6 +42,8 @@ pub(super) struct Claim {
     pub(super) class: i32,
     /// For how long only holders have been in its way.
     pub(super) waited_ms: u64,
+    /// It has run before. If it took a replica in a short pause, the next request would stop it again.
+    pub(super) has_run: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -53,6 +55,8 @@ pub(super) enum Holder {
         class: i32,
         /// The time since it was queued.
         age_ms: u64,
+        /// It has `scale-down-after: never`, and so counts on giving way.
+        stays_loaded: bool,
         /// `None` while one of its revision's replicas starts.
         turn: Option<Turn>,
     },
@@ -87,9 +91,11 @@ impl Claim {
 impl Holder {
     /// Returns whether the holder gives its resources to `claim` now.
     pub(super) fn yields_to(&self, claim: &Claim) -> bool {
-        let (class, age_ms, turn) = match *self {
+        let (class, age_ms, stays_loaded, turn) = match *self {
             Self::Warm { replaced_ms } => return replaced_ms >= WARM_MS,
-            Self::Replica { class, age_ms, turn } => (class, age_ms, turn),
+            Self::Replica { class, age_ms, stays_loaded, turn } => {
+                (class, age_ms, stays_loaded, turn)
+            }
         };
         let is_outranked = claim.class < class;
         let patience_ms = claim.need.patience_ms(is_outranked);
@@ -101,8 +107,10 @@ impl Holder {
         }
         let Some(Turn { start_ms, ready_ms, idle_ms }) = turn else { return false };
 
+        let has_paused = idle_ms >= start_ms.clamp(IDLE_MS_MIN, IDLE_MS_MAX);
         let is_idle = match claim.need {
-            Need::Start { .. } | Need::Load => idle_ms >= start_ms.clamp(IDLE_MS_MIN, IDLE_MS_MAX),
+            Need::Start { .. } | Need::Load => has_paused,
+            Need::Task if stays_loaded && !claim.has_run => !is_outranked && has_paused,
             Need::Task | Need::Standby => !is_outranked && idle_ms >= IDLE_MS_MAX,
         };
         let mut turn_ms = start_ms.saturating_mul(2).max(TURN_MS_MIN);

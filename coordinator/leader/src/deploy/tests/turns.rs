@@ -3,7 +3,7 @@
 use runyard_state::entity::{RevisionState, TaskState};
 use runyard_state::{Command, SaveCheckpoint};
 use runyard_test_state::task;
-use runyard_types::{AttemptKey, Digest, WorkerKey};
+use runyard_types::{AttemptKey, Digest, Outcome, WorkerKey};
 
 use super::fleet::Fleet;
 use crate::deploy::held_gpus::priority_remedy;
@@ -173,6 +173,74 @@ fn task_behind_steady_traffic_starts_when_its_wait_is_over() {
         assert!(!trains(&fleet), "{own}");
         ask(&mut fleet, &["a"], 10);
         assert!(trains(&fleet), "{own}");
+    }
+}
+
+#[test]
+fn new_leader_does_not_take_a_replicas_uptime_for_its_start() {
+    let mut fleet = serving(1, &[("a", "")]);
+    fleet.env.wall_offset_ms += 3_600_000;
+    fleet.env.pass(3_600_000);
+    fleet.soft_state = super::session();
+
+    train(&mut fleet, "normal");
+    ask(&mut fleet, &["a"], 130);
+    assert!(trains(&fleet));
+}
+
+#[test]
+fn backlog_of_a_running_stage_takes_only_an_idle_replica() {
+    let mut fleet = serving(2, &[("a", "")]);
+    fleet.env.submit(
+        "version: 3\nname: t\nstages:\n  a: { run: x, resources: { gpu: 1 }, matrix: { axes: { n: [0, 1] } } }\n",
+    );
+    fleet.env.queue("t-1/a[0]", Vec::new());
+    fleet.env.queue("t-1/a[1]", Vec::new());
+
+    ask(&mut fleet, &["a"], 150);
+    assert_eq!(fleet.env.state.tasks[&task("t-1/a[1]")].state, TaskState::Queued);
+    ask(&mut fleet, &[], 35);
+    assert_eq!(fleet.env.state.tasks[&task("t-1/a[1]")].state, TaskState::Active);
+}
+
+#[test]
+fn server_that_stays_loaded_gives_way_soon_and_returns_only_with_its_release() {
+    let keys = ELASTIC.replace("1h", "never");
+    let mut fleet = Fleet::with_gpus(&[1]);
+    fleet.deploy("old", &keys);
+    fleet.env.pass(3_600_000);
+    ask(&mut fleet, &["digits"], 2);
+    assert_eq!(fleet.running(1).len(), 1);
+
+    train(&mut fleet, "normal");
+    ask(&mut fleet, &[], 10);
+    assert!(trains(&fleet));
+    let attempt = AttemptKey { task: task("t-1/a"), number: 1 };
+    fleet.env.finish(attempt, Outcome::Succeeded, 0, Default::default());
+    fleet.run_for(10);
+    assert_eq!(fleet.revision(1).wanted_replicas(), 0);
+
+    fleet.deploy("new", &keys);
+    fleet.run_for(60);
+    assert_eq!(fleet.running(2).len(), 1);
+}
+
+#[test]
+fn requests_await_the_successor_only_of_an_autoscaled_revision() {
+    let autoscaled = ELASTIC.replace("min: 0", "min: 1");
+    for (keys, is_awaited) in [(autoscaled.as_str(), true), ("replicas: 1", false)] {
+        let mut fleet = Fleet::with_gpus(&[1]);
+        let awaited = |fleet: &Fleet| {
+            let routes = super::routes(&fleet.env.state);
+            Vec::from_iter(routes[0].revisions.iter().map(|it| (it.number, it.awaited)))
+        };
+        fleet.deploy("old", keys);
+
+        let stage = fleet.submit("new", keys);
+        fleet.run_until(|fleet| fleet.deployment().serving.is_none());
+        assert_eq!(awaited(&fleet), [(2, is_awaited)]);
+        fleet.finish(&stage);
+        assert_eq!(awaited(&fleet), [(2, false)]);
     }
 }
 
