@@ -215,7 +215,11 @@ pub(crate) fn deploy_stage_command(
         check_access(state, &key.project, deploy)?;
         let spec = revision_spec(read_text, state, run, stage, deploy, task)?;
         let live = deployment.and_then(|it| it.serving_revision());
-        let spec = without_idle_places(snapshots, &run.project, spec, live.map(|it| &it.spec));
+        let mut spec = without_idle_places(snapshots, &run.project, spec, live.map(|it| &it.spec));
+        if state.version_has_strict_defaults() {
+            let previous = live.or_else(|| deployment?.current_revisions().last());
+            routes::settle_adapters(&mut spec, previous.map(|it| &it.spec));
+        }
         check_gateways(state, &spec)?;
 
         let command = Command::Deploy(Box::new(Deploy {

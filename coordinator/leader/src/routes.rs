@@ -156,6 +156,16 @@ fn route(state: &State, gateway: &Node, deployment: &Deployment) -> wire::Route 
     }
 }
 
+/// Gives no adapters to a revision that declares none. But if the `previous` one has its `model://` inputs
+/// as adapters, as in release 0.6.0, their callers keep them, and an unchanged stage restarts nothing.
+pub(crate) fn settle_adapters(spec: &mut RevisionSpec, previous: Option<&RevisionSpec>) {
+    let has_implied =
+        |it: &RevisionSpec| it.options.adapters.is_none() && it.input_models().next().is_some();
+    if has_implied(spec) && !previous.is_some_and(has_implied) {
+        spec.options.adapters = Some(Vec::new());
+    }
+}
+
 fn adapters(state: &State, deployment: &Deployment, revision: &Revision) -> Vec<String> {
     match &revision.spec.options.adapters {
         Some(declared) => declared.iter().map(Name::to_string).collect(),

@@ -46,7 +46,7 @@ fn project_key_closes_nothing_and_its_requests_are_counted_once_across_a_restart
     shop.cluster.start("coordinator");
     wait_for("the counts", TIMEOUT, || {
         let usage = shop.cli(&["usage", "--by", "key", "-o", "csv"]).stdout;
-        usage.contains("default,team,shop,3,0,0,3").then_some(()).ok_or(usage)
+        usage.contains("default,team,shop,3,,,3").then_some(()).ok_or(usage)
     });
 
     shop.cli(&["deploy", "keys", "rm", "--project-wide", "team"]).exits(0);

@@ -48,9 +48,6 @@ pub fn stored_pipeline(text: &str) -> Pipeline {
         if let StageKind::Gate(gate) = &mut stage.kind {
             restore_gate_defaults(gate, text);
         }
-        if let StageKind::Deploy(deploy) = &mut stage.kind {
-            deploy.options.unset_empty_adapters();
-        }
         if let Some(version) = version {
             restore_stored_fields(stage, version);
         }

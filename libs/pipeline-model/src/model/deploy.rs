@@ -107,8 +107,8 @@ pub struct ServingOptions {
     /// Set if the command publishes the model elsewhere and exits, instead of serving it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub publish: Option<Publish>,
-    /// The adapters that a request to `/v1` can name. `None` stands for all `model://` inputs, as in
-    /// release 0.6.0.
+    /// The adapters that a request to `/v1` can name. In a revision, `None` stands for all `model://`
+    /// inputs, as in release 0.6.0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub adapters: Option<Vec<Name>>,
 }
@@ -126,11 +126,6 @@ impl ServingOptions {
     /// Returns whether nothing is set.
     pub fn is_default(&self) -> bool {
         *self == Self::default()
-    }
-
-    /// Lets every `model://` input be an adapter unless some are declared, which release 0.6.0 can store.
-    pub fn unset_empty_adapters(&mut self) {
-        self.adapters.take_if(|names| names.is_empty());
     }
 }
 

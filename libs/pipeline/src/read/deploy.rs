@@ -124,13 +124,10 @@ pub(crate) fn read_deploy(
         reject_keys(cx, fields, &keys, "with `protocol: none`, which takes no requests");
     }
 
-    let adapters = if protocol == Protocol::Http {
-        let command = command.as_deref().unwrap_or_default();
-        model_names::read_adapters(cx, (node, fields), &draft.stage, command)
-    } else {
+    if protocol != Protocol::Http {
         reject_keys(cx, fields, &["adapters", "served-name"], "without `protocol: http`");
-        None
-    };
+    }
+    let adapters = fields.get("adapters").map(|node| model_names::read_adapters(cx, node));
 
     // A rollout of one plain canary step is stored in `canary`, as release 0.1.0 did, and any other
     // in `steps`.

@@ -181,18 +181,10 @@ fn replicas_that_never_scale_down_stay_loaded() {
 }
 
 #[test]
-fn only_declared_adapters_count_and_lora_flags_need_a_declaration() {
-    let file = |keys: &str| {
-        with_stages(&format!(
-            "  s: {{ inputs: {{ acme: 'model://a@1' }}, deploy: {{ name: d, model: m@1, {keys} }} }}\n"
-        ))
-    };
-    let count = |keys: &str| parsed_deploy(&file(keys)).options.adapters.map(|it| it.len());
-    let lora = "run: serve --lora-modules acme=inputs/acme";
-    assert_eq!(count("run: serve"), Some(0));
-    assert_eq!(count(&format!("{lora}, adapters: [acme]")), Some(1));
-    assert_eq!(count(&format!("{lora}, adapters: []")), Some(0));
-    assert!(only(&file(lora)).contains("needs `adapters`"));
+fn adapters_and_served_name_are_read() {
+    let count = |keys: &str| options(keys).adapters.map(|it| it.len());
+    let counts = ["served-name: q", "adapters: []", "adapters: [acme]"].map(count);
+    assert_eq!(counts, [None, Some(0), Some(1)]);
 
     assert_eq!(options("served-name: Qwen/Q2.5").traffic.served_name.as_deref(), Some("Qwen/Q2.5"));
     assert!(only(&deploy(r#"served-name: 'a"b'"#)).contains("invalid `served-name`"));

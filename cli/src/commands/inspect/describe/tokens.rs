@@ -42,7 +42,7 @@ pub(super) fn render_tokens(
 pub(crate) fn token_sum(sum: u64, uncounted_answers: u64) -> Cell {
     match (sum, uncounted_answers) {
         (_, 0) => Cell::with_csv(sum, sum),
-        (0, _) => Cell::with_csv("unknown", sum),
+        (0, _) => Cell::with_csv("unknown", ""),
         _ => Cell::with_csv(format!("over {sum}"), sum),
     }
 }

@@ -1,6 +1,6 @@
 //! Which deployment gets a URL that several projects could claim.
 
-use runyard_state::entity::RevisionRelease;
+use runyard_state::entity::{ResolvedInput, ResolvedSource, RevisionRelease, WorkerInput};
 use runyard_types::Protocol;
 
 use super::*;
@@ -69,4 +69,32 @@ fn failed_revision_gives_no_claim_to_the_unnamed_grpc_calls() {
     revisions.for_each(|revision| revision.spec.protocol = Protocol::Grpc);
 
     assert!(routes_of(deployments)[1].grpc_default);
+}
+
+#[test]
+fn model_inputs_stay_adapters_only_after_a_revision_that_had_them() {
+    let plain = revision(1, RevisionState::Serving, 0, 0).spec;
+    let resolved = ResolvedInput {
+        declared_source: "model://acme@1".into(),
+        source: ResolvedSource::Tree(Digest::of(b"acme")),
+        ..ResolvedInput::git(String::new(), String::new())
+    };
+    let (include, chosen_patterns) = (Vec::new(), Vec::new());
+    let input = WorkerInput { resolved, include, hub: None, chosen_patterns, may_be_empty: false };
+    let implied = RevisionSpec { inputs: vec![input], ..plain.clone() };
+    let mut without = implied.clone();
+    without.options.adapters = Some(Vec::new());
+
+    for (spec, previous, expected) in [
+        (&plain, None, &plain),
+        (&implied, None, &without),
+        (&implied, Some(&plain), &without),
+        (&implied, Some(&without), &without),
+        (&implied, Some(&implied), &implied),
+        (&without, Some(&implied), &without),
+    ] {
+        let mut spec = spec.clone();
+        crate::routes::settle_adapters(&mut spec, previous);
+        assert_eq!(&spec, expected);
+    }
 }

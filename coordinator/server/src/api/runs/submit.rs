@@ -342,9 +342,6 @@ pub(crate) fn validate_except_secrets(
             if let StageKind::Gate(gate) = &mut stage.kind {
                 gate.blocks_undecided_gain = false;
             }
-            if let StageKind::Deploy(deploy) = &mut stage.kind {
-                deploy.options.unset_empty_adapters();
-            }
         }
     }
     let full_pipeline = pipeline.clone();
