@@ -1082,7 +1082,7 @@ pub struct Route {
     /// `CaptureSettings`; empty: nothing is captured
     #[prost(string, tag = "200")]
     pub capture_json: ::prost::alloc::string::String,
-    /// the names of the serving revision's `model://` inputs
+    /// the names of the serving revision's adapters
     #[prost(string, repeated, tag = "910")]
     pub adapters: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// `requires_key` does not apply at a gateway that only its own host can reach
@@ -1197,6 +1197,9 @@ pub struct RouteRevision {
     /// it fails if a replica that was told to listen on loopback listens on all addresses
     #[prost(bool, tag = "1031")]
     pub requires_loopback: bool,
+    /// its predecessor was stopped for it; hold the deployment's requests in its queue until it serves
+    #[prost(bool, tag = "1032")]
+    pub awaited: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RouteReplica {
@@ -1481,7 +1484,7 @@ pub struct RevisionReport {
     /// responses by time to their first byte; a key is a bucket's upper bound, and 4294967295 is unbounded
     #[prost(btree_map = "uint32, uint64", tag = "14")]
     pub latency_ms: ::prost::alloc::collections::BTreeMap<u32, u64>,
-    /// requests in flight or waiting: the mean of about the last second, rounded up, and at least those waiting now
+    /// requests in flight or waiting, without health checks: the mean of about the last second, rounded up, at least those waiting now, and 1 for two seconds after any request
     #[prost(uint32, tag = "15")]
     pub concurrency: u32,
     /// why a test crossed its threshold when there was no revision to roll back to

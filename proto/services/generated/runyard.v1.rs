@@ -10054,7 +10054,7 @@ pub struct Deployment {
     /// the revision that a rollback leaves, while its target starts; otherwise 0
     #[prost(uint32, tag = "15")]
     pub rolling_back_from: u32,
-    /// healthy, degraded, failing or down; empty if it has never served, or nothing has been observed
+    /// healthy, asleep, waiting, degraded, failing or down; empty if it has never served, or nothing has been observed
     #[prost(string, tag = "61")]
     pub health: ::prost::alloc::string::String,
     #[prost(string, tag = "62")]
