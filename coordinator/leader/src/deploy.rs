@@ -4,7 +4,7 @@ mod autoscale;
 mod commands;
 mod evidence;
 mod fit;
-pub(crate) mod handover;
+mod handover;
 pub mod health;
 pub mod held_gpus;
 mod outage;
@@ -18,7 +18,6 @@ mod rollout;
 pub mod starting_server;
 #[cfg(test)]
 mod tests;
-pub(crate) mod turns;
 pub mod warnings;
 
 use std::collections::BTreeMap;

@@ -80,6 +80,7 @@ pub mod sweep;
 #[cfg(test)]
 mod tests;
 pub mod triggers;
+mod turns;
 pub mod untrusted_labels;
 pub mod upgrade;
 

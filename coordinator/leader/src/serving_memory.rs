@@ -2,9 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use runyard_types::{DeploymentName, DurationMs, NodeName, ProjectName};
-
-use crate::deploy::handover::TurnQueue;
+use runyard_scheduler::Demand;
+use runyard_types::{AttemptKey, DeploymentName, DurationMs, NodeName, ProjectName, TaskKey};
 
 /// Identifies a revision by project, deployment and number.
 pub type RevisionKey = (ProjectName, DeploymentName, u32);
@@ -19,6 +18,32 @@ pub(crate) struct ServingMemory {
     pub(crate) downtimes: BTreeMap<(ProjectName, DeploymentName), DowntimeMeter>,
     pub(crate) last_starts: BTreeMap<RevisionKey, LastStart>,
     pub(crate) turn_queue: TurnQueue,
+}
+
+/// What one pass of the rule for turns leaves for the next, and for the scheduler.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct TurnQueue {
+    /// When only holders began to be in each claim's way, on the elapsed clock.
+    pub(crate) waiting_since: BTreeMap<TaskKey, DurationMs>,
+    pub(crate) granted: BTreeSet<TaskKey>,
+    /// The replicas that may preempt for their waiting requests, and to which no holder yields.
+    pub(crate) awaited: BTreeSet<TaskKey>,
+    /// The attempts that overdue tasks were granted.
+    pub(crate) protected: BTreeSet<AttemptKey>,
+}
+
+impl TurnQueue {
+    /// Puts the granted claims ahead of all other `demands`.
+    pub(crate) fn put_granted_first(&self, demands: &mut [Demand]) {
+        for demand in demands.iter_mut().filter(|demand| self.granted.contains(&demand.key)) {
+            (demand.priority, demand.lends_reservation) = (i32::MAX, false);
+        }
+    }
+
+    /// Forgets all claims, because nothing is queued.
+    pub(crate) fn clear_claims(&mut self) {
+        *self = Self { protected: std::mem::take(&mut self.protected), ..Self::default() };
+    }
 }
 
 /// When an autoscaled revision's newest replica became ready, on the elapsed clock, and how long that took.

@@ -54,9 +54,17 @@ def fail():
     address = (os.environ["MASTER_ADDR"], int(os.environ["MASTER_PORT"]))
     if rank == 0:
         with contextlib.suppress(ConnectionResetError):
-            socket.create_server(address).accept()[0].recv(1)
+            peer = socket.create_server(address).accept()[0]
+            peer.send(b"0")
+            peer.recv(1)
         raise RuntimeError("[gloo/transport/tcp/pair.cc] Read error: Connection reset by peer")
-    while (peer := socket.socket()).connect_ex(address):
+    # Until rank 0 listens, a connection can reach itself or another test.
+    while True:
+        with contextlib.suppress(OSError):
+            peer = socket.create_connection(address, timeout=5)
+            if peer.recv(1) == b"0":
+                break
+            peer.close()
         time.sleep(0.1)
     peer.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
     peer.close()

@@ -1,17 +1,17 @@
-//! Applies the rule of [`turns`](super::turns) to the cluster: finds the holders and the claims, and stops
+//! Applies the rule of [`turns`](crate::turns) to the cluster: finds the holders and the claims, and stops
 //! the holders that yield.
 //!
 //! A claim for which resources are being freed is *granted*, and goes first in the queue until it is placed.
 //! The replicas that have yielded may therefore queue again at once.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ptr;
 
 use runyard_planted::{Bug, planted};
 use runyard_scheduler::{ClusterSnapshot, Demand};
 use runyard_state::entity::{Deployment, Revision, RevisionState, Task};
 use runyard_state::{Command, RevisionStep, RevisionUpdate, State};
-use runyard_types::{AttemptKey, DurationMs, TaskKey};
+use runyard_types::{DurationMs, TaskKey};
 
 use super::autoscale::{
     expected_concurrency, has_waiting_requests, is_compared, is_serving_unplaced, placed_replicas,
@@ -21,39 +21,14 @@ use super::fit::{all_fit, name_for};
 use super::readiness::can_retire_warm_revision;
 use super::recreate::takes_turn_of_predecessor;
 use super::rolling::{ReplicaCapacity, RollingReplacement};
-use super::turns::{Claim, Holder, Need, Turn};
 use crate::scheduling::placement::without_attempts;
 use crate::scheduling::preempt::PREEMPTION_CHECK;
+use crate::serving_memory::TurnQueue;
 use crate::soft_state::LeaderSoftState;
+use crate::turns::{Claim, Holder, Need, Turn};
 
 /// The number of queued tasks that are considered. Replicas come first in the queue.
 const CLAIMS_MAX: usize = 64;
-
-/// What one pass leaves for the next, and for the scheduler.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct TurnQueue {
-    /// When only holders began to be in each claim's way, on the elapsed clock.
-    waiting_since: BTreeMap<TaskKey, DurationMs>,
-    granted: BTreeSet<TaskKey>,
-    /// The replicas that may preempt for their waiting requests, and to which no holder yields.
-    pub(crate) awaited: BTreeSet<TaskKey>,
-    /// The attempts that overdue tasks were granted.
-    pub(crate) protected: BTreeSet<AttemptKey>,
-}
-
-impl TurnQueue {
-    /// Puts the granted claims ahead of all other `demands`.
-    pub(crate) fn put_granted_first(&self, demands: &mut [Demand]) {
-        for demand in demands.iter_mut().filter(|demand| self.granted.contains(&demand.key)) {
-            (demand.priority, demand.lends_reservation) = (i32::MAX, false);
-        }
-    }
-
-    /// Forgets all claims, because nothing is queued.
-    pub(super) fn clear_claims(&mut self) {
-        *self = Self { protected: std::mem::take(&mut self.protected), ..Self::default() };
-    }
-}
 
 /// A replica above `min`, or all replicas of a warm revision.
 struct Spare<'a> {

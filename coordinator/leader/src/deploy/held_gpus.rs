@@ -12,11 +12,11 @@ use runyard_state::entity::{Deployment, Revision, RevisionState, Task, TaskState
 use runyard_types::{DurationMs, GpuMilli, GpuShare, Parent, Protocol, TaskKey};
 
 use super::fit::{all_fit, is_replica_of, replica_demands, replicas_that_can_stay};
-use super::turns::Need;
 use crate::scheduling::demands::demand;
 use crate::scheduling::placement::{
     cluster_snapshot, feasible_nodes, without_allocations, without_attempts,
 };
+use crate::turns::Need;
 
 /// The shares of a GPU that are tried, in thousandths.
 const SHARES: [u16; 2] = [500, 250];

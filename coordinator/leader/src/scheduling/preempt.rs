@@ -15,8 +15,8 @@ use runyard_types::{AttemptKey, DurationMs, Parent, TaskKey, TimestampMs, WHOLE_
 use super::demands::{preemption_behavior, stage_of};
 use super::placement::{pass_options, without_attempts};
 use super::sharing::{is_stopping, lenders_by_borrower, remove_stopping};
-use crate::deploy::handover::TurnQueue;
-use crate::deploy::turns::TASK_TURN_MS;
+use crate::serving_memory::TurnQueue;
+use crate::turns::TASK_TURN_MS;
 
 /// Interval between preemption checks.
 pub(super) const PREEMPTION_INTERVAL: Duration = Duration::from_secs(1);

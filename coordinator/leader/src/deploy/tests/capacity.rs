@@ -9,9 +9,9 @@ use runyard_types::{ProjectName, TaskKey};
 
 use crate::deploy::free_capacity_commands;
 use crate::deploy::recreate::OUTAGE_GRACE;
-use crate::deploy::turns::WARM_MS;
 use crate::deploy::warnings::rollout_capacity_warning;
 use crate::soft_state::LeaderSoftState;
+use crate::turns::WARM_MS;
 
 /// Creates a node with `devices` devices, and a first revision that serves on the first device.
 fn serving(devices: u32) -> StateFixture {

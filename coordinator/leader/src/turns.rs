@@ -18,13 +18,13 @@ const OUTRANKED_TASK_WAIT_MS: u64 = 5 * 60_000;
 /// How long an overdue task is not preempted once it is placed. Otherwise the next request would end its turn.
 pub(crate) const TASK_TURN_MS: u64 = 60_000;
 /// A warm revision's turn. Most bad models show at once, and gateways can then fall back on their own.
-pub(super) const WARM_MS: u64 = 60_000;
+pub(crate) const WARM_MS: u64 = 60_000;
 /// How long a busy revision's successor may try to preempt other work, before it takes that revision's place.
 const SUCCESSOR_WAIT_MS: u64 = 5_000;
 
 /// What a claim is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Need {
+pub(crate) enum Need {
     /// A replica without which a request, a release or a rollback cannot go on, or one up to `min`.
     /// Requests fail after `timeout_ms`.
     Start { timeout_ms: u64 },
@@ -37,17 +37,17 @@ pub(super) enum Need {
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Claim {
-    pub(super) need: Need,
-    pub(super) class: i32,
+pub(crate) struct Claim {
+    pub(crate) need: Need,
+    pub(crate) class: i32,
     /// For how long only holders have been in its way.
-    pub(super) waited_ms: u64,
+    pub(crate) waited_ms: u64,
     /// It has run before. If it took a replica in a short pause, the next request would stop it again.
-    pub(super) has_run: bool,
+    pub(crate) has_run: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Holder {
+pub(crate) enum Holder {
     Warm {
         replaced_ms: u64,
     },
@@ -64,15 +64,15 @@ pub(super) enum Holder {
 
 /// A ready replica's use of its resources. Limits follow `start_ms`, because yielding makes it start again.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Turn {
-    pub(super) start_ms: u64,
-    pub(super) ready_ms: u64,
-    pub(super) idle_ms: u64,
+pub(crate) struct Turn {
+    pub(crate) start_ms: u64,
+    pub(crate) ready_ms: u64,
+    pub(crate) idle_ms: u64,
 }
 
 impl Need {
     /// Returns how long such a claim waits for a busy replica, or `None` if it takes only idle ones.
-    pub(super) fn patience_ms(self, is_outranked: bool) -> Option<u64> {
+    pub(crate) fn patience_ms(self, is_outranked: bool) -> Option<u64> {
         match (self, is_outranked) {
             (Self::Start { .. }, false) => Some(0),
             (Self::Start { .. }, true) | (Self::Task, false) => Some(WAIT_MS),
@@ -83,14 +83,14 @@ impl Need {
 }
 
 impl Claim {
-    pub(super) fn is_overdue(&self) -> bool {
+    pub(crate) fn is_overdue(&self) -> bool {
         matches!(self.need, Need::Start { .. } | Need::Task) && self.waited_ms >= WAIT_MS
     }
 }
 
 impl Holder {
     /// Returns whether the holder gives its resources to `claim` now.
-    pub(super) fn yields_to(&self, claim: &Claim) -> bool {
+    pub(crate) fn yields_to(&self, claim: &Claim) -> bool {
         let (class, age_ms, stays_loaded, turn) = match *self {
             Self::Warm { replaced_ms } => return replaced_ms >= WARM_MS,
             Self::Replica { class, age_ms, stays_loaded, turn } => {
@@ -122,7 +122,7 @@ impl Holder {
     }
 
     /// Like [`Self::yields_to`], for a claim of the revision that replaces the holder's.
-    pub(super) fn yields_to_successor(&self, claim: &Claim) -> bool {
+    pub(crate) fn yields_to_successor(&self, claim: &Claim) -> bool {
         match self {
             Self::Replica { turn: Some(turn), .. } if turn.idle_ms < IDLE_MS_MIN => {
                 claim.waited_ms >= SUCCESSOR_WAIT_MS
