@@ -67,6 +67,9 @@ pub(crate) struct DowntimeMeter {
     pub(crate) is_planned: bool,
     /// A replica has been ready in the current uptime.
     pub(crate) has_been_usable: bool,
+    /// Since a replica was last ready, requests have failed in the wait for a turn, and no replica
+    /// has failed. It is `None` if this leader has seen neither kind of failure.
+    pub(crate) has_only_waited: Option<bool>,
     /// The serving revision whose ready replicas failed all recent requests, if none has been served
     /// since. Its outage does not end when clients give up.
     pub(crate) failing_revision: Option<u32>,

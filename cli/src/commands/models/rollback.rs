@@ -107,7 +107,7 @@ fn describe_rollback(before: &v1::Deployment, after: &v1::Deployment) -> String 
     } else if is_nothing_serving || serving == restarted.number {
         "no requests are served until it is ready".to_owned()
     } else {
-        format!("revision {serving} keeps serving until it is ready")
+        format!("it replaces revision {serving}, which stops first if there is no room for both")
     };
     format!(
         "rolling {name} back to {}: its replicas are no longer running, so it restarts as revision {}; \
@@ -174,7 +174,7 @@ mod tests {
         let beside = deployment(2, &[(1, "retired"), (2, "serving"), (3, "starting")]);
         assert_eq!(
             describe_rollback(&before, &beside),
-            "rolling shop back to model shop@1 (commit 01234567): its replicas are no longer running, so it restarts as revision 3; revision 2 keeps serving until it is ready"
+            "rolling shop back to model shop@1 (commit 01234567): its replicas are no longer running, so it restarts as revision 3; it replaces revision 2, which stops first if there is no room for both"
         );
         let waiting = v1::Deployment { health: "waiting".into(), ..beside };
         assert!(

@@ -21,6 +21,8 @@ const FAILURES_MIN: u64 = 3;
 /// The share of failed requests from which a deployment is degraded.
 const FAILED_PERCENT_MIN: u64 = 5;
 const PUBLISHED: &str = "published; Runyard does not probe the system that serves it";
+/// Stored outages are recognized by these words.
+pub(super) const WAITS_FOR_TURN: &str = "a replica waits for its turn";
 const NAMED_REPLICAS_MAX: usize = 3;
 const DETAIL_BYTES_MAX: usize = 200;
 
@@ -41,7 +43,7 @@ pub(super) struct HealthObservation {
     ready: usize,
     wanted: usize,
     /// What is wrong with each missing replica, except those that autoscaling is just starting.
-    faults: Vec<String>,
+    pub(super) faults: Vec<String>,
     /// A rollout, restart or drain is stopping the replicas.
     pub(super) has_requested_stop: bool,
     /// Replicas are missing, but none has failed or is late.
@@ -128,6 +130,10 @@ impl HealthObservation {
         self.scales_to_zero && self.ready == 0 && self.faults.is_empty() && !self.lacks_gateway
     }
 
+    pub(super) fn waits_for_turn(&self) -> bool {
+        self.is_cold() && (self.wanted > 0 || self.awaits_rollout) && !self.has_placed_replica
+    }
+
     pub(super) fn verdict(&self) -> HealthVerdict {
         let Self { usable, ready, wanted, .. } = *self;
         let from_gateway = self.sum(|it| it.unanswered) + self.sum(|it| it.unavailable);
@@ -159,7 +165,7 @@ impl HealthObservation {
             _ if self.lacks_gateway => FrozenText::NoGateway.to_string(),
             _ if is_asleep => "scaled to zero".to_owned(),
             (true, _) if self.has_placed_replica => "starting from zero".to_owned(),
-            (true, _) => "a replica waits for its turn".to_owned(),
+            (true, _) => WAITS_FOR_TURN.to_owned(),
             (false, 0) => "no revision is serving".to_owned(),
             (false, _) => format!("{}/{wanted} replicas ready", ready.min(wanted)),
         }];

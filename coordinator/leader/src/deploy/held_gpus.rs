@@ -121,11 +121,24 @@ pub fn priority_remedy(state: &State, demand: &Demand) -> Option<String> {
         return None;
     }
 
+    let class = state.tasks.get(&demand.key).map_or(0, |it| it.priority_class());
+    let yields_once_saved = |key: &TaskKey| {
+        let run = key.run().and_then(|run| state.run(&key.project, run));
+        run.zip(state.tasks.get(key)).is_some_and(|(run, task)| {
+            let saves = run.definition_of(task).is_some_and(|it| it.checkpoint.is_some());
+            saves && task.priority_class() <= class && is_preemptible(key)
+        })
+    };
     Some(match deployment.priority {
         Some(Priority::High) => {
             "it preempts that work, except a task that has been preempted without \
             saving a checkpoint: that is protected for a while, so that it can finish"
                 .to_owned()
+        }
+        _ if state.is_replica_that_stays_loaded(&demand.key)
+            && fits_without(&yields_once_saved) =>
+        {
+            "a waiting request preempts that work as soon as it has saved a checkpoint".to_owned()
         }
         _ => format!(
             "with `priority: high` in stage {}, it would preempt that work",
@@ -171,8 +184,19 @@ impl RemedySearch<'_> {
                     self.state.tasks.get(&self.demand.key).map_or(0, |it| it.priority_class());
                 let mut replicas = self.state.replicas(&deployment.project, name, revision.number);
                 let is_outranked = replicas.any(|it| it.priority_class() > class);
-                let wait = DurationMs(Need::Task.patience_ms(is_outranked)?);
-                format!("wait for its turn: {name} scales down to {count} within about {wait}")
+                let need = match self.demand.key.parent {
+                    // The timeout shortens a holder's turn, and has no effect on the patience.
+                    Parent::Revision { .. } => Need::Start { timeout_ms: 0 },
+                    Parent::Stage { .. } => Need::Task,
+                };
+                let when = match need.patience_ms(is_outranked)? {
+                    0 => "when it is idle or has had its turn".to_owned(),
+                    ms => format!(
+                        "at the latest when the wait has lasted about {} in all",
+                        DurationMs(ms)
+                    ),
+                };
+                format!("wait for its turn: {name} scales down to {count} {when}")
             }
             None => format!("run fewer replicas: `runyard deploy scale {name} {count}`"),
         })

@@ -5,7 +5,7 @@ use runyard_state::{Command, ReportOutage, State};
 use runyard_types::DurationMs;
 use runyard_types::states::DeploymentHealth;
 
-use super::health::{HealthObservation, HealthVerdict, observe};
+use super::health::{HealthObservation, HealthVerdict, WAITS_FOR_TURN, observe};
 use crate::serving_memory::DowntimeMeter;
 use crate::soft_state::LeaderSoftState;
 
@@ -42,6 +42,13 @@ impl DowntimeMeter {
         }
 
         let is_waiting = seen.is_cold() && (is_down || health == DeploymentHealth::Waiting);
+        if seen.usable > 0 {
+            self.has_only_waited = None;
+        } else if !seen.faults.is_empty() {
+            self.has_only_waited = Some(false);
+        } else if is_down && seen.waits_for_turn() {
+            self.has_only_waited.get_or_insert(true);
+        }
         self.waited_ms = if is_waiting { self.waited_ms + step_ms } else { 0 };
         if is_down {
             self.down_ms += if self.is_planned { 0 } else { step_ms };
@@ -82,9 +89,10 @@ pub(super) fn report_command(
     let is_due = match deployment.open_outage() {
         // Once a request has failed for a wait, the whole wait counts as downtime.
         None => is_down && meter.down_ms.max(meter.waited_ms) >= DOWN_MS,
-        // A broken deployment that scales to zero has not recovered.
+        // A broken deployment that scales to zero has not recovered. One that only waited has.
         Some(outage) => {
             (meter.has_been_usable
+                || meter.has_only_waited.unwrap_or(outage.reason.starts_with(WAITS_FOR_TURN))
                 || outage.reason == runyard_types::FrozenText::NoGateway.as_str())
                 && meter.failing_revision.is_none()
                 && meter.up_ms >= required_uptime_ms(outage)

@@ -44,7 +44,10 @@ fn only_remedies_that_would_start_the_task_are_named() {
     let autoscaled = serving(&[1], "replicas: { min: 0, max: 1, target-concurrency: 1 }");
     let HeldGpus { remedies, ends_when_idle, .. } = explain(&autoscaled, 1).unwrap();
     assert!(ends_when_idle);
-    assert_eq!(remedies[0], "wait for its turn: digits scales down to 0 within about 2m00s");
+    assert_eq!(
+        remedies[0],
+        "wait for its turn: digits scales down to 0 at the latest when the wait has lasted about 2m00s in all"
+    );
     assert!(!remedies.concat().contains("deploy rm"), "{remedies:?}");
 }
 

@@ -6,7 +6,7 @@ use runyard_test_state::task;
 use runyard_types::{AttemptKey, Digest, Outcome, WorkerKey};
 
 use super::fleet::Fleet;
-use crate::deploy::held_gpus::priority_remedy;
+use crate::deploy::held_gpus::{held_gpus, priority_remedy};
 use crate::scheduling::demands::demand;
 use crate::scheduling::placement::place_queued_tasks;
 use crate::scheduling::preempt::PREEMPTION_CHECK;
@@ -165,6 +165,18 @@ fn only_a_stages_own_priority_lets_its_waiting_replica_preempt() {
 }
 
 #[test]
+fn waiting_model_is_not_told_a_tasks_patience() {
+    let mut fleet = serving(1, &[("a", ""), ("b", "")]);
+    ask(&mut fleet, &["a", "b"], 2);
+    let state = &fleet.env.state;
+    let held = held_gpus(state, &demand(state, &state.tasks[&replica("a")]), None).unwrap();
+    assert_eq!(
+        held.remedies[0],
+        "wait for its turn: b scales down to 0 when it is idle or has had its turn"
+    );
+}
+
+#[test]
 fn task_behind_steady_traffic_starts_when_its_wait_is_over() {
     for (own, wait_seconds) in [("", 120), ("priority: high", 300)] {
         let mut fleet = serving(1, &[("a", own)]);
@@ -290,6 +302,11 @@ fn request_for_a_server_that_stays_loaded_preempts_only_a_training_that_has_save
     };
     ask(&mut fleet, &["a"], 5);
     assert!(!preempts(&mut fleet));
+    let state = &fleet.env.state;
+    assert_eq!(
+        priority_remedy(state, &demand(state, &state.tasks[&replica("a")])).unwrap(),
+        "a waiting request preempts that work as soon as it has saved a checkpoint"
+    );
 
     let saved_at = fleet.env.state.clock.wall;
     fleet.env.ok(Command::SaveCheckpoint(SaveCheckpoint {
