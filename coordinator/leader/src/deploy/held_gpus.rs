@@ -21,6 +21,9 @@ use crate::turns::Need;
 /// The shares of a GPU that are tried, in thousandths.
 const SHARES: [u16; 2] = [500, 250];
 const NAMES_SHOWN_MAX: usize = 3;
+/// What [`priority_remedy`] says if the replica need not wait for the end of the work in its way.
+pub const PREEMPTS_ONCE_SAVED: &str =
+    "a waiting request preempts that work as soon as it has saved a checkpoint";
 
 type LiveRevision<'a> = (&'a Deployment, &'a Revision);
 
@@ -138,7 +141,7 @@ pub fn priority_remedy(state: &State, demand: &Demand) -> Option<String> {
         _ if state.is_replica_that_stays_loaded(&demand.key)
             && fits_without(&yields_once_saved) =>
         {
-            "a waiting request preempts that work as soon as it has saved a checkpoint".to_owned()
+            PREEMPTS_ONCE_SAVED.to_owned()
         }
         _ => format!(
             "with `priority: high` in stage {}, it would preempt that work",

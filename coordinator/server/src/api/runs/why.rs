@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use runyard_history::run_trigger::waiting_for;
-use runyard_leader::deploy::held_gpus::{held_gpus, priority_remedy};
+use runyard_leader::deploy::held_gpus::{PREEMPTS_ONCE_SAVED, held_gpus, priority_remedy};
 use runyard_leader::permissions::check_owner_may_submit;
 use runyard_leader::scheduling::demands::{demand, queue_including_task};
 use runyard_leader::scheduling::input_space::add_input_space;
@@ -320,6 +320,9 @@ fn explain_queued(state: &State, ctx: WhyContext<'_>, task: &Task, response: &mu
         }
     } else if let Some(remedy) = priority_remedy(state, &demand(state, task)) {
         response.sentence += &format!("\n{remedy}");
+        if remedy == PREEMPTS_ONCE_SAVED && matches!(change, Some(SuggestedChange::Wait { .. })) {
+            response.cheapest_change.clear();
+        }
     }
 
     if let Some(reservation) = state
