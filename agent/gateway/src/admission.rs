@@ -16,7 +16,7 @@ use crate::exchange::RequestAttempt;
 use crate::replica::ReplicaState;
 use crate::response::Refusal;
 use crate::revision::Revision;
-use crate::route::to_duration;
+use crate::route::{to_duration, to_ms};
 use crate::slots::{QueueTicket, SlotShortage};
 use crate::traffic_split::TrafficSplit;
 use crate::watch::{RequestProfile, RoutingTicket};
@@ -70,7 +70,7 @@ pub(crate) async fn admit(
     tried: &[Arc<ReplicaState>],
 ) -> Result<RequestAttempt, Refusal> {
     // The watch, which compares revisions statistically, must see only requests that reached
-    // their revision by chance.
+    // their revision by chance, and no polls.
     let mut is_random = preferred.is_none();
     let arrived = Instant::now();
     let mut now = arrived;
@@ -89,6 +89,7 @@ pub(crate) async fn admit(
         let user = selection.user();
         let profile = RequestProfile::new(request, user, &revision.spec().readiness_probe.path);
         let is_poll = poll::is_poll(request, profile.class());
+        is_random &= !is_poll;
         let mut slot = if is_poll {
             revision.slots().acquire_for_poll(tried, now)
         } else {
@@ -125,7 +126,13 @@ pub(crate) async fn admit(
                     deployment.watch.record_refusal(&ticket, now);
                 }
                 let stable = overflow_target(&deployment.traffic_split(), &revision, selection);
-                preferred = Some(stable.ok_or_else(|| refusal(deployment, shortage))?);
+                let waited = now - arrived;
+                preferred = Some(stable.ok_or_else(|| match shortage {
+                    SlotShortage::Starting if waited >= wait_limit(&revision, shortage) => {
+                        refusal_after_wait(deployment, &revision, waited)
+                    }
+                    _ => refusal(deployment, shortage),
+                })?);
                 is_random = false;
             }
         }
@@ -180,6 +187,20 @@ fn refusal(deployment: &Deployment, shortage: SlotShortage) -> Refusal {
             deployment.unavailable_reason(),
         ),
     }
+}
+
+/// Refuses a request that has waited in vain for a replica to start.
+fn refusal_after_wait(deployment: &Deployment, revision: &Revision, waited: Duration) -> Refusal {
+    let name = &deployment.name;
+    let cause = if revision.spec().replicas.is_empty() {
+        "none has started, for example because other work holds the GPU".into()
+    } else {
+        deployment.unavailable_reason()
+    };
+    Refusal::unavailable(
+        format!("the request waited {}, and no replica of `{name}` got ready", to_ms(waited)),
+        format!("{cause}; see `runyard why {name}`"),
+    )
 }
 
 /// Waits until a ready revision gets its weight. The leader ends the deploy stage and sends that

@@ -351,7 +351,7 @@ impl Deployment {
                 ready_replicas,
                 detail: detail.to_owned(),
                 failed: status.failed,
-                requests: slots.requests,
+                requests: slots.requests - slots.polls,
                 outcomes: slots.outcomes,
                 recent,
                 watched_successes: watch.successes,

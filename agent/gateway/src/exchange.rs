@@ -101,7 +101,9 @@ impl RequestAttempt {
         status: StatusCode,
         headers: &HeaderMap,
     ) {
-        self.revision.counters.count_latency(self.arrived.elapsed());
+        if !self.is_poll {
+            self.revision.counters.count_latency(self.arrived.elapsed());
+        }
         if let Some(observation) = &mut self.observation {
             observation.record_head(status);
         }
@@ -195,13 +197,14 @@ impl RequestAttempt {
         }
 
         // Count first, because the watch may roll back and report the affected requests.
-        if self.ending.is_error() {
+        let is_failure = self.ending != RequestEnding::Success && !self.is_poll;
+        if is_failure && self.ending.is_error() {
             let counters = &self.revision.counters;
             counters
                 .hidden_errors
                 .fetch_add(u64::from(self.is_hidden_from_client), Ordering::Relaxed);
             counters.errors.fetch_add(1, Ordering::Relaxed);
-        } else if self.ending != RequestEnding::Success && !self.is_hidden_from_client {
+        } else if is_failure && !self.is_hidden_from_client {
             self.revision.counters.other_failures.fetch_add(1, Ordering::Relaxed);
         }
 

@@ -87,7 +87,7 @@ pub(crate) async fn send(
         if let Some(failure) = failure {
             attempt.record_failure(failure);
         }
-        if !is_preview {
+        if !is_preview && !attempt.is_poll {
             count_answer(&attempt.revision, &result, is_error);
         }
 
@@ -163,7 +163,9 @@ impl FailedAttempts {
             .into_iter()
             .flatten()
             .find(|candidate| candidate.can_retry(&self.replicas))?;
-        self.revisions.push(Arc::clone(failed_revision));
+        if !failed.is_poll {
+            self.revisions.push(Arc::clone(failed_revision));
+        }
         Some(Arc::clone(next))
     }
 

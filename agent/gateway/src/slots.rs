@@ -66,6 +66,8 @@ pub(crate) struct ReplicaSlots {
     /// The part of `in_flight` that the meter leaves out.
     polls_in_flight: u64,
     pub(crate) requests: u64,
+    /// How many of `requests` were polls.
+    pub(crate) polls: u64,
     pub(crate) outcomes: Outcomes,
     pub(crate) rejected: u64,
 }
@@ -86,6 +88,7 @@ impl ReplicaSlots {
             in_flight: 0,
             polls_in_flight: 0,
             requests: 0,
+            polls: 0,
             outcomes: Outcomes::default(),
             rejected: 0,
         }
@@ -191,6 +194,7 @@ impl ReplicaSlots {
         }?;
 
         self.polls_in_flight += 1;
+        self.polls += 1;
         self.occupy(&replica, now);
         Ok(replica)
     }
@@ -291,7 +295,9 @@ impl ReplicaSlots {
         let was_last = replica.in_flight.fetch_sub(1, Ordering::Relaxed) == 1;
         self.in_flight -= 1;
         self.polls_in_flight -= u64::from(is_poll);
-        self.outcomes.add(ending);
+        if !is_poll {
+            self.outcomes.add(ending);
+        }
         if matches!(ending, RequestEnding::Success | RequestEnding::ClientError) {
             self.stalled_since = None;
         }

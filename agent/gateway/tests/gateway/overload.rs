@@ -138,7 +138,12 @@ async fn wait_for_a_start_ends_with_the_client_or_the_readiness_timeout() {
     env.until(2, "idle", |report| report.concurrency == 0).await;
     spec.readiness_probe.timeout_ms = 50;
     env.gateway.set_routes(vec![route(2, vec![spec])]);
-    assert_eq!(env.get("/digits/").await.status, 503);
+    let refused = env.get("/digits/").await;
+    assert_eq!(refused.status, 503);
+    for words in ["the request waited ", "no replica of `digits` got ready", "`runyard why digits`"]
+    {
+        assert!(refused.body.contains(words), "{}", refused.body);
+    }
     assert!(!env.report(2).failed);
 }
 
@@ -193,6 +198,20 @@ async fn polls_neither_wake_a_model_nor_keep_it_awake() {
     backend.kill();
     backend.until_closed().await;
     assert!(env.get("/digits/health").await.status >= 500, "a crashed model does not sleep");
+}
+
+#[tokio::test]
+async fn polls_dilute_neither_error_rates_nor_latencies() {
+    let backend = Backend::saying("awake").await;
+    let env = Env::serving_one(revision(2, 1_000, &[backend.address])).await;
+    for path in ["/digits/health", "/digits/metrics", "/digits/"] {
+        assert_eq!(env.get(path).await.body, "awake");
+    }
+
+    let report = env.until(2, "idle", |report| report.in_flight == 0).await;
+    assert_eq!((report.requests, report.outcomes.success, report.recent.served), (1, 1, 1));
+    assert_eq!(report.latency.iter().sum::<u64>(), 1);
+    assert!(report.signals.iter().all(|signal| signal.samples <= 1), "{report:?}");
 }
 
 #[tokio::test]

@@ -149,7 +149,7 @@ async fn only_ordinary_successes_are_evidence_and_each_step_counts_its_own() {
     let report = env.until(1, "idle", |report| report.in_flight == 0).await;
     assert_eq!(
         (report.outcomes.success, report.watched_successes, report.step_successes),
-        (7, 5, 2)
+        (6, 5, 2)
     );
 }
 

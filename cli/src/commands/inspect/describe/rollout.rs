@@ -103,7 +103,15 @@ pub(super) fn render_signals(
     }
     let feedback = watched.feedback.map(|it| describe_feedback(watched.number, &it));
     let feedback = feedback.unwrap_or_default();
-    Some(format!("\nwatch of revision {}\n{}{feedback}", watched.number, table.render(options)))
+    let (table, wait) = (table.render(options), describe_wait(watched).unwrap_or_default());
+    Some(format!("\nwatch of revision {}\n{table}{wait}{feedback}", watched.number))
+}
+
+/// Shows what clients have seen, beside the watch's times.
+fn describe_wait(revision: &v1::Revision) -> Option<String> {
+    revision.signals.iter().find(|it| matches!(it.name.as_str(), "latency" | "first-byte"))?;
+    let p95 = super::tokens::describe_p95(&revision.latency_ms)?;
+    Some(format!("these times omit the wait for a replica; first byte with that wait: {p95}\n"))
 }
 
 fn describe_feedback(revision: u32, feedback: &v1::FeedbackDifference) -> String {
@@ -132,4 +140,23 @@ fn describe_feedback(revision: u32, feedback: &v1::FeedbackDifference) -> String
 
 fn revision(deployment: &v1::Deployment, number: u32) -> Option<&v1::Revision> {
     deployment.revisions.iter().find(|revision| revision.number == number)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_of_the_watch_are_shown_beside_one_with_the_wait() {
+        let describe = |signal: &str| {
+            describe_wait(&v1::Revision {
+                signals: vec![v1::WatchSignal { name: signal.into(), ..Default::default() }],
+                latency_ms: [(10_000, 1), (u32::MAX, 1)].into(),
+                ..Default::default()
+            })
+        };
+
+        assert!(describe("latency").is_some_and(|it| it.ends_with("wait: p95 over 10s\n")));
+        assert_eq!(describe("errors"), None);
+    }
 }

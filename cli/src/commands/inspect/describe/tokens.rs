@@ -1,5 +1,7 @@
 //! Describes the tokens of a deployment's revisions, and their time to the first token.
 
+use std::collections::BTreeMap;
+
 use runyard_output::{Cell, Column, RenderOptions, Table, count};
 use runyard_proto::v1;
 use runyard_types::DurationMs;
@@ -51,15 +53,20 @@ pub(crate) fn token_sum(sum: u64, uncounted_answers: u64) -> Cell {
 fn describe_first_token(stats: &v1::TokenStats) -> Option<String> {
     let streams = stats.first_token_ms.values().copied().fold(0, u64::saturating_add);
     let mean = DurationMs(stats.first_token_sum_ms.checked_div(streams)?);
+    Some(format!("mean {mean}, {}", describe_p95(&stats.first_token_ms)?))
+}
 
-    let (mut slower, mut last_bound) = (streams, DurationMs(0));
-    for (&bound, &in_bucket) in stats.first_token_ms.range(..u32::MAX) {
+/// Returns `None` if the histogram is empty.
+pub(super) fn describe_p95(histogram: &BTreeMap<u32, u64>) -> Option<String> {
+    let total = histogram.values().copied().reduce(u64::saturating_add).filter(|it| *it > 0)?;
+    let (mut slower, mut last_bound) = (total, DurationMs(0));
+    for (&bound, &in_bucket) in histogram.range(..u32::MAX) {
         (slower, last_bound) = (slower.saturating_sub(in_bucket), DurationMs(bound.into()));
-        if slower <= streams / 20 {
-            return Some(format!("mean {mean}, p95 within {last_bound}"));
+        if slower <= total / 20 {
+            return Some(format!("p95 within {last_bound}"));
         }
     }
-    Some(format!("mean {mean}, p95 over {last_bound}"))
+    Some(format!("p95 over {last_bound}"))
 }
 
 #[cfg(test)]
