@@ -21,8 +21,6 @@ const FAILURES_MIN: u64 = 3;
 /// The share of failed requests from which a deployment is degraded.
 const FAILED_PERCENT_MIN: u64 = 5;
 const PUBLISHED: &str = "published; Runyard does not probe the system that serves it";
-/// Stored outages are recognized by these words.
-pub(super) const WAITS_FOR_TURN: &str = "a replica waits for its turn";
 const NAMED_REPLICAS_MAX: usize = 3;
 const DETAIL_BYTES_MAX: usize = 200;
 
@@ -165,7 +163,7 @@ impl HealthObservation {
             _ if self.lacks_gateway => FrozenText::NoGateway.to_string(),
             _ if is_asleep => "scaled to zero".to_owned(),
             (true, _) if self.has_placed_replica => "starting from zero".to_owned(),
-            (true, _) => WAITS_FOR_TURN.to_owned(),
+            (true, _) => "a replica waits for its turn".to_owned(),
             (false, 0) => "no revision is serving".to_owned(),
             (false, _) => format!("{}/{wanted} replicas ready", ready.min(wanted)),
         }];

@@ -5,7 +5,7 @@ use runyard_state::{Command, ReportOutage, State};
 use runyard_types::DurationMs;
 use runyard_types::states::DeploymentHealth;
 
-use super::health::{HealthObservation, HealthVerdict, WAITS_FOR_TURN, observe};
+use super::health::{HealthObservation, HealthVerdict, observe};
 use crate::serving_memory::DowntimeMeter;
 use crate::soft_state::LeaderSoftState;
 
@@ -92,7 +92,7 @@ pub(super) fn report_command(
         // A broken deployment that scales to zero has not recovered. One that only waited has.
         Some(outage) => {
             (meter.has_been_usable
-                || meter.has_only_waited.unwrap_or(outage.reason.starts_with(WAITS_FOR_TURN))
+                || meter.has_only_waited == Some(true)
                 || outage.reason == runyard_types::FrozenText::NoGateway.as_str())
                 && meter.failing_revision.is_none()
                 && meter.up_ms >= required_uptime_ms(outage)

@@ -277,24 +277,19 @@ fn sleeping_model_is_down_only_without_a_gateway_or_once_a_request_has_waited_in
 
 #[test]
 fn outage_of_a_model_that_only_waited_ends_in_sleep() {
-    for has_new_leader in [false, true] {
-        let mut fleet = serving(FROM_ZERO);
-        fleet.run_for(20);
-        fleet.drain("n1", None);
-        probe_for(&mut fleet, 60, true);
-        let recent = Some(RecentAnswers { unavailable: 1, ..RecentAnswers::default() });
-        fleet.tamper = Box::new(move |report| report.recent = recent);
-        fleet.run_for(1);
-        assert_eq!(reported(&fleet), [1, 0]);
+    let mut fleet = serving(FROM_ZERO);
+    fleet.run_for(20);
+    fleet.drain("n1", None);
+    probe_for(&mut fleet, 60, true);
+    let recent = Some(RecentAnswers { unavailable: 1, ..RecentAnswers::default() });
+    fleet.tamper = Box::new(move |report| report.recent = recent);
+    fleet.run_for(1);
+    assert_eq!(reported(&fleet), [1, 0]);
 
-        if has_new_leader {
-            fleet.soft_state = super::session();
-        }
-        fleet.tamper = Box::new(|_| {});
-        fleet.run_for(60);
-        assert_health(&fleet, Asleep, "scaled to zero");
-        assert_eq!(reported(&fleet), [1, 1], "new leader: {has_new_leader}");
-    }
+    fleet.tamper = Box::new(|_| {});
+    fleet.run_for(60);
+    assert_health(&fleet, Asleep, "scaled to zero");
+    assert_eq!(reported(&fleet), [1, 1]);
 }
 
 #[test]
