@@ -50,6 +50,7 @@ fn check_edits(
     let mut repository = Repository::create(folder, host, runtime, SeededRng::new());
     let mut real_output = repository.run_directly();
     assert_eq!(run_pipeline(folder, cli).output, real_output, "the first run");
+    let mut edited = Vec::new();
 
     for number in 1..=count {
         let edit = repository.edit();
@@ -72,7 +73,13 @@ fn check_edits(
 
         // A long list of changes is cut.
         let is_named = edit.names.iter().any(|name| reason.contains(name.as_str()));
-        assert!(is_named || reason.ends_with(" more"), "the reason omits the edited file: {step}");
+        // An edit that restores an older snapshot differs from that one's result only in host data.
+        let may_restore = edited.contains(&edit.paths);
+        assert!(
+            is_named || reason.ends_with(" more") || may_restore && reason.contains("`mount:"),
+            "the reason omits the edited file: {step}"
+        );
+        edited.push(edit.paths);
     }
 }
 

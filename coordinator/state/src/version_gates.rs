@@ -673,6 +673,11 @@ impl State {
         self.version >= V9
     }
 
+    /// Returns whether the pin of a move back lets the rollouts go on that follow that move.
+    pub(crate) fn version_spares_rollouts_back(&self) -> bool {
+        self.version >= V9
+    }
+
     /// Returns whether `Deploy` can have questions.
     pub fn version_has_deploy_questions(&self) -> bool {
         self.version >= V9

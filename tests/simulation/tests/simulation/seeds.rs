@@ -312,6 +312,13 @@ fn failure_on_staging_does_not_undo_a_rollback_in_production() {
 
 #[test]
 #[ignore = "long: replays a seed"]
+fn repeated_move_back_is_not_undone_by_the_rollout_that_follows_it() {
+    let options = SimOptions { seed: 169, steps: 15_000, ..SimOptions::default() };
+    run(options).unwrap_or_else(|broken| panic!("{broken}"));
+}
+
+#[test]
+#[ignore = "long: replays a seed"]
 fn operator_keeps_three_voters_while_learners_catch_up() {
     let without = "crash,cut-peer,full,outage,recover,restore".parse().expect("known faults");
     let options =

@@ -100,7 +100,10 @@ impl State {
                         .release_of(&pin.project, rolling)
                         .is_some_and(|it| it.rollbacks.contains_key(name))
             }
-            PinTarget::Alias(alias) => rolling.spec.models().any(|(model, _)| model == *alias),
+            PinTarget::Alias(alias) => {
+                rolling.spec.models().any(|(model, _)| model == *alias)
+                    && !(pin.is_from_rollback && self.follows_move_back(deployment, rolling, alias))
+            }
             PinTarget::Triggers => rolling.created_at <= pin.at,
         };
         (applies && !is_recreated_by_rollback(deployment, rolling)).then_some(rolling)

@@ -6,7 +6,9 @@
 use runyard_pipeline_model::ModelRef;
 use runyard_types::{Digest, ProjectName, format_utc_minute};
 
-use crate::entity::{ModelVersion, Objection, ObjectionKind, PinTarget, ReleaseOutcome};
+use crate::entity::{
+    Deployment, ModelVersion, Objection, ObjectionKind, PinTarget, ReleaseOutcome, Revision,
+};
 use crate::state::State;
 
 impl State {
@@ -30,6 +32,26 @@ impl State {
             let is_from_rollback = true;
             self.add_pin(project, PinTarget::Alias(alias.clone()), is_from_rollback, cause);
         }
+    }
+
+    /// Returns whether `rolling` follows `alias` back to an earlier version. It carries out the
+    /// rollback, and its failure would undo the move.
+    pub(in crate::apply::release) fn follows_move_back(
+        &self,
+        deployment: &Deployment,
+        rolling: &Revision,
+        alias: &ModelRef,
+    ) -> bool {
+        let spec = &rolling.spec;
+        self.version_spares_rollouts_back()
+            && rolling.task.is_none()
+            && spec.model_ref() == *alias
+            && self
+                .model_at(&deployment.project, alias)
+                .is_some_and(|it| it.root == spec.model_root)
+            && deployment
+                .serving_revision()
+                .is_some_and(|it| it.spec.model_version > spec.model_version)
     }
 
     /// Returns an objection to the weights `root` if a person has moved `alias` back from them since they
