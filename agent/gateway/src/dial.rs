@@ -15,6 +15,7 @@ use runyard_types::Digest;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::net::TcpStream;
+use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tokio_rustls::client::TlsStream;
 use tokio_util::either::Either;
@@ -23,7 +24,10 @@ use crate::relay::{CONNECTED, Target};
 use crate::route::ReplicaPath;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-const SPARES_MAX: usize = 16;
+const POOL_SIZE_MAX: usize = 16;
+/// How long the pool's refill waits for a new connection to close. A handshake occupies the gateway's
+/// thread and the relay's, so it would delay the request for which that connection was opened.
+const REFILL_DELAY: Duration = Duration::from_millis(50);
 
 type RelayStream = Box<TlsStream<TcpStream>>;
 
@@ -34,15 +38,15 @@ pub(crate) struct Dialer {
     pub(crate) address: String,
     path: ReplicaPath,
     tls: Option<NodeTls>,
-    /// Connections to the relay that have no target yet, so the replica does not see them. They keep
-    /// handshakes off the requests to a server that closes each connection, or that gets few.
-    spares: Arc<Mutex<Vec<RelayStream>>>,
+    /// Connections to the relay that have no target yet, so the replica does not see them. They save a
+    /// request the TLS handshake if the server closes each connection, or if traffic is low.
+    pool: Arc<Mutex<Vec<RelayStream>>>,
     keepalive: Option<TcpKeepalive>,
 }
 
 impl Dialer {
     pub(crate) fn new(address: &str, path: ReplicaPath, tls: Option<NodeTls>) -> Self {
-        Self { address: address.to_owned(), path, tls, spares: Arc::default(), keepalive: None }
+        Self { address: address.to_owned(), path, tls, pool: Arc::default(), keepalive: None }
     }
 
     pub(crate) fn with_keepalive(&self, keepalive: TcpKeepalive) -> Self {
@@ -58,20 +62,21 @@ impl Dialer {
         Ok(stream)
     }
 
-    /// Returns whether a server that was told to listen on loopback listens on all addresses.
+    /// Returns whether the server listens on all addresses, although `$HOST` is loopback.
     pub(crate) async fn listens_beyond_loopback(&self) -> bool {
         self.path != ReplicaPath::Direct
             && matches!(timeout(CONNECT_TIMEOUT, self.open(Target::Wildcard)).await, Ok(Ok(_)))
     }
 
     async fn open(&self, target: Target) -> io::Result<ReplicaStream> {
-        Ok(ReplicaStream(match &self.path {
-            ReplicaPath::Direct => Either::Left(connect_tcp(&self.address).await?),
-            ReplicaPath::Loopback(port) => Either::Left(target.connect(*port).await?),
+        let socket = match &self.path {
+            ReplicaPath::Direct => connect_tcp(&self.address).await?,
+            ReplicaPath::Loopback(port) => target.connect(*port).await?,
             ReplicaPath::Relay { address, key } => {
-                Either::Right(Box::pin(self.open_relayed(address, *key, target)).await?)
+                return Box::pin(self.open_relayed(address, *key, target)).await;
             }
-        }))
+        };
+        Ok(ReplicaStream { inner: Either::Left(socket), _close_signal: None })
     }
 
     async fn open_relayed(
@@ -79,31 +84,36 @@ impl Dialer {
         relay: &str,
         key: Digest,
         target: Target,
-    ) -> io::Result<RelayStream> {
-        let (stream, answer) = loop {
-            let spare = self.spares().pop();
-            let is_spare = spare.is_some();
-            let mut stream = match spare {
-                Some(spare) => spare,
+    ) -> io::Result<ReplicaStream> {
+        let (stream, response) = loop {
+            let pooled = self.pool().pop();
+            let is_pooled = pooled.is_some();
+            let mut stream = match pooled {
+                Some(pooled) => pooled,
                 None => self.handshake(relay, key).await?,
             };
             match request_target(&mut stream, target).await {
-                Ok(answer) => break (stream, answer),
+                Ok(response) => break (stream, response),
                 // The relay may have been restarted.
-                Err(_) if is_spare => {}
+                Err(_) if is_pooled => {}
                 Err(_) => return Err(io::Error::other("the node's relay refused this gateway")),
             }
         };
 
         let (dialer, relay) = (self.clone(), relay.to_owned());
-        task::spawn("gateway spare", async move {
-            if let Ok(Ok(spare)) = timeout(CONNECT_TIMEOUT, dialer.handshake(&relay, key)).await {
-                let mut spares = dialer.spares();
-                spares.truncate(SPARES_MAX - 1);
-                spares.push(spare);
+        let (close_signal, closed) = oneshot::channel();
+        task::spawn("relay pool refill", async move {
+            let _ = timeout(REFILL_DELAY, closed).await;
+            if let Ok(Ok(stream)) = timeout(CONNECT_TIMEOUT, dialer.handshake(&relay, key)).await {
+                let mut pool = dialer.pool();
+                pool.truncate(POOL_SIZE_MAX - 1);
+                pool.push(stream);
             }
         });
-        if answer == CONNECTED { Ok(stream) } else { Err(io::ErrorKind::ConnectionRefused.into()) }
+        if response != CONNECTED {
+            return Err(io::ErrorKind::ConnectionRefused.into());
+        }
+        Ok(ReplicaStream { inner: Either::Right(stream), _close_signal: Some(close_signal) })
     }
 
     async fn handshake(&self, relay: &str, key: Digest) -> io::Result<RelayStream> {
@@ -111,8 +121,8 @@ impl Dialer {
         tls.connect(connect_tcp(relay).await?, key).await.map(Box::new)
     }
 
-    fn spares(&self) -> MutexGuard<'_, Vec<RelayStream>> {
-        self.spares.lock().unwrap_or_else(PoisonError::into_inner)
+    fn pool(&self) -> MutexGuard<'_, Vec<RelayStream>> {
+        self.pool.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -129,7 +139,7 @@ async fn request_target(stream: &mut RelayStream, target: Target) -> io::Result<
     stream.read_u8().await
 }
 
-/// Makes this thread's runtime the one that polls the socket.
+/// Registers the socket with this thread's runtime.
 pub(crate) fn move_to_this_thread(socket: &mut TcpStream) -> io::Result<()> {
     let copy = SockRef::from(&*socket).try_clone()?;
     *socket = TcpStream::from_std(copy.into())?;
@@ -152,13 +162,17 @@ impl tower::Service<Uri> for Dialer {
     }
 }
 
-/// A connection to a replica. What is written may wait for a flush.
+/// A connection to a replica. Writes may be buffered until a flush.
 #[derive(Debug)]
-pub(crate) struct ReplicaStream(Either<TcpStream, RelayStream>);
+pub(crate) struct ReplicaStream {
+    inner: Either<TcpStream, RelayStream>,
+    /// Starts the refill of the dialer's pool when it is dropped.
+    _close_signal: Option<oneshot::Sender<()>>,
+}
 
 impl ReplicaStream {
     pub(crate) fn socket(&mut self) -> &mut TcpStream {
-        match &mut self.0 {
+        match &mut self.inner {
             Either::Left(socket) => socket,
             Either::Right(relayed) => relayed.get_mut().0,
         }
@@ -166,7 +180,7 @@ impl ReplicaStream {
 
     /// Returns whether data or the stream's end has left the socket, but has not been read.
     pub(crate) fn has_buffered_input(&self) -> bool {
-        matches!(&self.0, Either::Right(relayed) if !relayed.get_ref().1.wants_read())
+        matches!(&self.inner, Either::Right(relayed) if !relayed.get_ref().1.wants_read())
     }
 }
 
@@ -182,7 +196,7 @@ impl AsyncRead for ReplicaStream {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_read(context, buffer)
+        Pin::new(&mut self.inner).poll_read(context, buffer)
     }
 }
 
@@ -192,14 +206,14 @@ impl AsyncWrite for ReplicaStream {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write(context, bytes)
+        Pin::new(&mut self.inner).poll_write(context, bytes)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(context)
+        Pin::new(&mut self.inner).poll_flush(context)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_shutdown(context)
+        Pin::new(&mut self.inner).poll_shutdown(context)
     }
 }
