@@ -1,7 +1,7 @@
-//! The record of valid credentials that the leader keeps beside the blobs, with which a restore
-//! revokes again what was revoked after its backup.
+//! The record of valid credentials that the leader stores beside the blobs. A restore uses it to
+//! repeat the revocations that came after its backup.
 //!
-//! It lists what is valid, and not what was revoked, because the state forgets removed keys and users.
+//! It lists the valid credentials, because the state has no trace of removed keys and users.
 
 #[cfg(test)]
 mod tests;
@@ -23,8 +23,8 @@ use runyard_types::{Digest, decode, encode};
 use serde::{Deserialize, Serialize};
 
 const VALID_FILE: &str = "credentials/valid";
-/// The credentials that the last restore has forgotten. Nobody revoked them, so they stay valid if a
-/// newer backup is restored next.
+/// The credentials that were created after the last restored backup. They were not revoked, so they
+/// stay valid if a newer backup is restored next.
 const FORGOTTEN_FILE: &str = "credentials/forgotten";
 const PRINCIPAL: &str = "restore";
 
@@ -77,9 +77,9 @@ impl CredentialRecord {
     }
 }
 
-/// Returns the commands that end the credentials of `restored` which were revoked after its backup at
+/// Returns the commands that revoke the credentials of `restored` which were revoked after its backup at
 /// `backup_index`. A removed user is disabled. `admin_token` is the ID of the restore's own token,
-/// which is spared together with its user, and which the commands that disable users need.
+/// which stays valid together with its user, and which authorizes the commands that disable users.
 pub fn lost_revocations(
     restored: &State,
     backup_index: u64,
@@ -111,7 +111,7 @@ pub fn credentials_recorded_ms(dir: &Path) -> Option<u64> {
     Some(CredentialRecord::load(&files).ok()??.saved_ms)
 }
 
-/// Returns each credential with the command that ends it. `admin` is the principal that disables users.
+/// Returns each credential with the command that revokes it. `admin` is the principal that disables users.
 fn credentials(state: &State, admin: &str) -> BTreeMap<Digest, Command> {
     let mut all = BTreeMap::from_iter(user_tokens(state).map(revoke_token));
 
@@ -161,7 +161,7 @@ fn token_digest(id: &str) -> Digest {
     digest(&format!("token {id}"))
 }
 
-/// The time tells a user from a later one with the same name.
+/// The creation time distinguishes users with the same name.
 fn user_digest(user: &User) -> Digest {
     digest(&format!("user {} {}", user.name, user.created_at.0))
 }
