@@ -13,7 +13,7 @@ use runyard_transport::token::{JoinToken, UserToken};
 use runyard_types::{Price, Taint};
 use serde_json::{Value, json};
 
-use super::user::{RoleArg, explicit_project_flag};
+use super::user::{RoleArg, explicit_project_flag, list_users};
 use crate::commands::list::IndexedList;
 use crate::commands::value_parsers::parse_duration;
 
@@ -179,10 +179,15 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                      tokens with `--project NAME`",
                 );
             }
-            env.printer.show(&TokenList(IndexedList {
-                raft_index: response.index,
-                items: response.items,
-            }))?;
+            // Only admins may list users. Other callers see their own tokens, and are not disabled.
+            let disabled_users = if response.only_own_mlflow_tokens {
+                Vec::new()
+            } else {
+                let users = list_users(&client, explicit_project_flag(env)).await?.items;
+                users.into_iter().filter(|user| user.disabled).map(|user| user.name).collect()
+            };
+            let tokens = IndexedList { raft_index: response.index, items: response.items };
+            env.printer.show(&TokenList { tokens, disabled_users })?;
         }
         TokenCommand::Revoke { id } => {
             let tokens = list(&client, explicit_project_flag(env)).await?.items;
@@ -301,15 +306,18 @@ fn token_id(text: &str) -> String {
     id.map_or_else(|_| text.to_owned(), |id| id.to_string())
 }
 
-struct TokenList(IndexedList<v1::TokenInfo>);
+struct TokenList {
+    tokens: IndexedList<v1::TokenInfo>,
+    disabled_users: Vec<String>,
+}
 
 impl Printable for TokenList {
     fn json(&self) -> Result<Value> {
-        self.0.to_json("TokenInfo")
+        self.tokens.to_json("TokenInfo")
     }
 
     fn names(&self) -> Vec<String> {
-        self.0.items.iter().map(|token| token.id.clone()).collect()
+        self.tokens.items.iter().map(|token| token.id.clone()).collect()
     }
 
     fn table(&self, options: &RenderOptions) -> Table {
@@ -324,13 +332,16 @@ impl Printable for TokenList {
         ];
 
         let mut table = Table::new(columns, "No tokens.");
-        for token in &self.0.items {
+        for token in &self.tokens.items {
             // An expiry time of 0 means never.
             let expired = token.expires_ms > 0 && token.expires_ms <= options.now_ms;
             let state = match (token.revoked, token.used, expired) {
                 (true, ..) => "revoked",
                 (_, true, _) => "used",
                 (_, _, true) => "expired",
+                _ if token.kind == "user" && self.disabled_users.contains(&token.name) => {
+                    "disabled"
+                }
                 _ => "open",
             };
             table.row([

@@ -1,6 +1,6 @@
 //! `runyard user`: manages users and their roles.
 
-use runyard_client::CommandContext;
+use runyard_client::{Client, CommandContext};
 use runyard_errors::{CliError, ExitOutcome, Result};
 use runyard_output::{Cell, Column, RenderOptions, Table};
 use runyard_proto::v1;
@@ -94,11 +94,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     match args.verb {
         UserCommand::Ls => {
             let client = env.read_only_client().await?;
-            let read = client.read(|client| {
-                let (mut fleet, project) = (client.fleet(), project.clone());
-                async move { fleet.list_users(v1::ListUsersRequest { project }).await }
-            });
-            let response = read.await?;
+            let response = list_users(&client, project).await?;
             env.printer.show(&IndexedList { raft_index: response.index, items: response.items })?;
         }
         UserCommand::Set { name, role, all_projects, disable, enable } => {
@@ -160,6 +156,14 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         }
     }
     Ok(ExitOutcome::OK)
+}
+
+pub(super) async fn list_users(client: &Client, project: String) -> Result<v1::ListUsersResponse> {
+    let read = client.read(|client| {
+        let (mut fleet, project) = (client.fleet(), project.clone());
+        async move { fleet.list_users(v1::ListUsersRequest { project }).await }
+    });
+    read.await
 }
 
 impl ListItem for v1::User {
