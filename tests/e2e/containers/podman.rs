@@ -143,8 +143,13 @@ impl Podman {
 
     /// Returns a builder for a cluster whose agents use this instance.
     pub(crate) fn builder(&self, agents: u32) -> ClusterBuilder {
+        self.builder_for(Path::new(BINARY), agents)
+    }
+
+    /// Like [`Self::builder`], for another binary or a wrapper script.
+    pub(crate) fn builder_for(&self, binary: &Path, agents: u32) -> ClusterBuilder {
         let text = |path: PathBuf| path.to_str().expect("text").to_owned();
-        Cluster::builder(BINARY)
+        Cluster::builder(binary)
             .agents(agents)
             .env(runyard_harness::CONTAINER_ENGINE, "")
             .env("CONTAINERS_CONF", text(self.conf()))

@@ -128,11 +128,16 @@ pub(super) fn predict_at(
     query: &str,
     headers: &[&str],
 ) -> (u16, Value) {
+    send(gateway, &format!("POST /{deployment}/predict?{query}"), headers)
+}
+
+/// Sends a request without a body. `method_and_path` starts its request line.
+pub(super) fn send(gateway: SocketAddr, method_and_path: &str, headers: &[&str]) -> (u16, Value) {
     let mut stream = TcpStream::connect(gateway).expect("the gateway accepts");
     stream.set_read_timeout(Some(scaled_timeout(TIMEOUT))).expect("a timeout");
     let fixed = ["host: localhost", "connection: close", "content-length: 0"];
     let headers = [&fixed, headers].concat().join("\r\n");
-    let request = format!("POST /{deployment}/predict?{query} HTTP/1.1\r\n{headers}\r\n\r\n");
+    let request = format!("{method_and_path} HTTP/1.1\r\n{headers}\r\n\r\n");
     stream.write_all(request.as_bytes()).expect("the request is sent");
     let mut response = String::new();
     stream.read_to_string(&mut response).expect("a response");
