@@ -33,6 +33,14 @@ fn open_gateway<'a>(state: &'a State, deployment: &Deployment) -> Option<&'a Nod
     project_gateways(state, &deployment.project).find(|node| is_open && is_exposed(node))
 }
 
+/// Returns whether the deployment serves requests without a key only because it is public.
+fn relies_on_public(state: &State, deployment: &Deployment) -> bool {
+    deployment.access == DeploymentAccess::Public
+        && deployment.restored_or_serving().is_some()
+        && (deployment.api_keys.is_some()
+            || project_gateways(state, &deployment.project).any(is_exposed))
+}
+
 /// Says whether requests need a key. The text is empty if there is nothing to know.
 pub fn describe_key_requirement(state: &State, deployment: &Deployment) -> String {
     let name = &deployment.name;
@@ -61,10 +69,19 @@ pub fn check_access(state: &State, project: &ProjectName, deploy: &Deploy) -> Re
     }
 
     let name = &deploy.name;
-    let obstacle = if deploy.is_public {
+    let deployment = state.deployment(project, name);
+    // The file may be older than `public: true`. A key is no consent here, because labels need one.
+    if deploy.public.is_none() && deployment.is_some_and(|it| relies_on_public(state, it)) {
+        return Err(format!(
+            "{name} is public, and this run would refuse its clients that have no key; under `deploy`, \
+             write `public: true` to keep it public, or `public: false` to close it"
+        ));
+    }
+
+    let obstacle = if deploy.public == Some(true) {
         project_gateways(state, project).find(|node| has_old_gateway(node))
     } else {
-        state.deployment(project, name).and_then(|deployment| open_gateway(state, deployment))
+        deployment.and_then(|deployment| open_gateway(state, deployment))
     };
     match obstacle {
         None => Ok(()),

@@ -134,7 +134,7 @@ pub(crate) fn v9_feature(pipeline: &Pipeline) -> Option<&'static str> {
     if !pipeline.implied_needs.is_empty() {
         return Some("`if` in a file that leaves out the `needs` on a gate");
     }
-    if pipeline.stages.iter().any(|it| it.deploy().is_some_and(|deploy| deploy.is_public)) {
+    if pipeline.stages.iter().any(|it| it.deploy().is_some_and(|deploy| deploy.public.is_some())) {
         return Some("`public`");
     }
     let mut options = pipeline.stages.iter().filter_map(|it| Some(&it.deploy()?.options));

@@ -65,6 +65,11 @@ fn exposed_gateway_admits_only_the_runs_stages_until_the_deployment_is_public() 
         (200, _) => Ok(()),
         other => Err(format!("{other:?}")),
     });
+
+    // An older commit lacks the key `public`.
+    shop.configure(&["run: exec python3 -S server.py"]);
+    shop.assert_prints(&["run", "--wait"], "shop is public");
+    assert_eq!(predict(gateway, "", &[]).0, 200);
     shop.stop();
 }
 
@@ -85,6 +90,9 @@ fn restore_revives_no_key_or_user_that_was_revoked_after_the_backup() {
     shop.cli(&["backup", "save", "copy"]).exits(0);
     shop.cli(&["deploy", "keys", "rm", "shop", "leaked-key"]).exits(0);
     shop.cli(&["user", "set", "leaver", "--disable"]).exits(0);
+    let tokens = shop.cli(&["token", "ls"]).exits(0).stdout;
+    let is_marked_correctly = |row: &str| row.contains("leaver") == row.contains("disabled");
+    assert!(tokens.contains("leaver") && tokens.lines().all(is_marked_correctly), "{tokens}");
 
     shop.cluster.terminate("coordinator");
     let (dir, lost) = (shop.cluster.coordinator_dir(), shop.folder.join("lost"));

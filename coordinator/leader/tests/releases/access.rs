@@ -1,5 +1,6 @@
 //! Tests which deployments need a key, and the release of one that is open.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use runyard_leader::deployment_access::{check_access, lacks_key};
@@ -19,12 +20,21 @@ fn public_needs_no_new_revision_and_outlasts_a_rollback() {
 }
 
 #[test]
+fn public_false_closes_a_public_deployment() {
+    let mut cluster = Cluster::live();
+    cluster.edit_pipeline("      name: m\n", "      name: m\n      public: true\n").push();
+    cluster.edit_pipeline("public: true", "public: false").push();
+    assert!(cluster.deployment().needs_key());
+}
+
+#[test]
 fn release_to_an_open_deployment_is_refused_only_if_other_hosts_reach_it() {
     let text =
         "version: 3\nname: p\nstages:\n  serve: { deploy: { name: m, model: m@1, run: x } }\n";
     let pipeline = runyard_pipeline::parse("runyard.yaml", text).expect("valid").pipeline;
     let private = pipeline.stages[0].deploy().expect("a deploy stage");
-    let public = runyard_pipeline::Deploy { is_public: true, ..private.clone() };
+    let public = runyard_pipeline::Deploy { public: Some(true), ..private.clone() };
+    let closing = runyard_pipeline::Deploy { public: Some(false), ..private.clone() };
     let mut cluster = Cluster::live();
     cluster.env.node("gateway", &[]);
     let open = Deployment { access: DeploymentAccess::Undeclared, ..cluster.deployment().clone() };
@@ -46,5 +56,14 @@ fn release_to_an_open_deployment_is_refused_only_if_other_hosts_reach_it() {
         state.deployments.insert_mut((project(), name("m")), Arc::new(open.clone()));
         assert_eq!(check_access(&state, &project(), private).is_err(), is_exposed);
         assert_eq!(check_access(&state, &project(), &public).is_err(), version == "0.6.0");
+
+        // Only `public: false` closes a public deployment, even if it has keys for its labels.
+        for api_keys in [None, Some(BTreeMap::new())] {
+            let would_close = is_exposed || api_keys.is_some();
+            let live = Deployment { access: DeploymentAccess::Public, api_keys, ..open.clone() };
+            state.deployments.insert_mut((project(), name("m")), Arc::new(live));
+            assert_eq!(check_access(&state, &project(), private).is_err(), would_close);
+            assert_eq!(check_access(&state, &project(), &closing), Ok(()));
+        }
     }
 }

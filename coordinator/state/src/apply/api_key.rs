@@ -117,7 +117,7 @@ impl State {
             ApiKeyChange::Require { .. } => {
                 if deployment.access == DeploymentAccess::Public && !deployment.is_removed() {
                     return Err(CommandError::precondition(format!(
-                        "{target} is public; remove `public: true` from its deploy stage, and run that"
+                        "{target} is public; write `public: false` in its deploy stage, and run that"
                     )));
                 }
                 deployment.api_keys.get_or_insert_default();

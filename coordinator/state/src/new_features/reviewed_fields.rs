@@ -33,7 +33,7 @@ assert_fields! { // Before you list a field, detect its use in `new_features.rs`
     pipeline::DataCheck { files columns min_rows max_nulls ranges unique values drift }
     pipeline::DatasetRef { name at }
     pipeline::Deploy { name model run port ready replicas canary protocol drain keep_warm options
-        capture tier priority is_public }
+        capture tier priority public }
     pipeline::DriftCheck { against tolerance columns ignore row_ratio on_fail rejects_rare_classes }
     pipeline::EarlyStop { kind min_step max_step eta by }
     pipeline::EvaluationServer { stage aliases client_resources inline }

@@ -44,9 +44,9 @@ pub struct Deploy {
     /// The stage's own `priority`, never that of `defaults:`. It is no part of a revision.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub priority: Option<Priority>,
-    /// Whether requests need no API key. It is no part of a revision.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_public: bool,
+    /// Whether requests need no API key, or `None` if the file does not say. It is no part of a revision.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub public: Option<bool>,
 }
 
 /// What a deployment is for.

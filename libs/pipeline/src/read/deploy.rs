@@ -160,7 +160,7 @@ pub(crate) fn read_deploy(
         capture: capture.map(Box::new),
         tier: read_tier(cx, fields),
         priority: None,
-        is_public: fields.get("public").and_then(|node| cx.boolean(node, "`public`")) == Some(true),
+        public: fields.get("public").and_then(|node| cx.boolean(node, "`public`")),
     })
 }
 

@@ -67,7 +67,7 @@ pub(super) fn read_published(
         capture: capture.map(Box::new),
         tier: super::read_tier(cx, fields),
         priority: None,
-        is_public: false,
+        public: None,
     })
 }
 

@@ -9,7 +9,7 @@ use crate::state::{ApplyContext, State};
 impl Deployment {
     /// Returns whether `deploy` neither adds nor removes `public: true`.
     pub(super) fn keeps_access(&self, deploy: &Deploy) -> bool {
-        (self.access == DeploymentAccess::Public) == deploy.is_public
+        (self.access == DeploymentAccess::Public) == (deploy.public == Some(true))
     }
 }
 
@@ -20,7 +20,7 @@ impl State {
             return None;
         }
         let Some(StageKind::Deploy(deploy)) = self.stage_kind_of(task) else { return None };
-        let (name, is_public) = (deploy.name.clone(), deploy.is_public);
+        let (name, is_public) = (deploy.name.clone(), deploy.public == Some(true));
         let is_changed = !self.deployment(&task.project, &name)?.keeps_access(deploy);
 
         let deployment = self.deployment_mut(&task.project, &name).ok()?;
