@@ -239,7 +239,8 @@ pub(crate) const V8: u32 = 8;
 /// The state version of release 0.7.0. It adds:
 ///
 /// * A reference task can follow the rules of another pipeline file version than its run's.
-/// * A person's move of an alias to an earlier release holds like a rollback.
+/// * A person's move of an alias to an earlier release holds like a rollback. No rollback's pin fails the rollout that follows it.
+/// * An outage records that it began with a wait for a turn.
 /// * A hotfix leaves its questions to a deploy stage's `approval:`.
 /// * An approval accepts the setups about which a gate has asked, for all later runs.
 /// * A deploy stage waits for the leader's questions about a lower `keep` and about skipped steps.

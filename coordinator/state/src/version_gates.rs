@@ -33,6 +33,7 @@ impl Command {
             }
             Self::DecideGate(gate) if gate.basis.iter().any(|it| !it.setups.is_empty()) => V9,
             Self::Deploy(deploy) if !deploy.questions.is_empty() => V9,
+            Self::ReportOutage(report) if report.has_only_waited => V9,
             Self::SubmitRun(run) if v9_run_feature(run).is_some() => V9,
             Self::KeepFiles(KeepFiles { step: KeepStep::Stored(files), .. })
                 if files.iter().any(|it| it.kind == KeptKind::Undeclared) =>
@@ -675,6 +676,11 @@ impl State {
 
     /// Returns whether the pin of a move back lets the rollouts go on that follow that move.
     pub(crate) fn version_spares_rollouts_back(&self) -> bool {
+        self.version >= V9
+    }
+
+    /// Returns whether an outage records that it began with a wait for a turn.
+    pub fn version_records_waits_in_outages(&self) -> bool {
         self.version >= V9
     }
 

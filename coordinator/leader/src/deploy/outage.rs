@@ -92,7 +92,7 @@ pub(super) fn report_command(
         // A broken deployment that scales to zero has not recovered. One that only waited has.
         Some(outage) => {
             (meter.has_been_usable
-                || meter.has_only_waited == Some(true)
+                || meter.has_only_waited.unwrap_or(outage.has_only_waited)
                 || outage.reason == runyard_types::FrozenText::NoGateway.as_str())
                 && meter.failing_revision.is_none()
                 && meter.up_ms >= required_uptime_ms(outage)
@@ -100,9 +100,10 @@ pub(super) fn report_command(
     };
 
     let (project, deployment) = key;
-    is_due.then(|| {
-        Command::ReportOutage(Box::new(ReportOutage { project, deployment, is_down, reason }))
-    })
+    let has_only_waited =
+        meter.has_only_waited == Some(true) && state.version_records_waits_in_outages();
+    let report = ReportOutage { project, deployment, is_down, reason, has_only_waited };
+    is_due.then(|| Command::ReportOutage(Box::new(report)))
 }
 
 /// After a relapse, the deployment must stay up clearly longer than it did last time. A slow crash

@@ -14,7 +14,7 @@ impl State {
         ctx: &mut ApplyContext,
         command: ReportOutage,
     ) -> Result<CommandReply, CommandError> {
-        let ReportOutage { project, deployment, is_down, reason } = command;
+        let ReportOutage { project, deployment, is_down, reason, has_only_waited } = command;
         let now = self.clock.elapsed;
         let entity = self.deployment_mut(&project, &deployment)?;
         if entity.is_removed() || entity.open_outage().is_some() == is_down {
@@ -27,8 +27,9 @@ impl State {
         let kind = if is_down {
             let ended = previous.and_then(|previous| previous.ended);
             let since_previous = ended.map(|ended| DurationMs(now.0.saturating_sub(ended.0)));
-            entity.outage =
-                Some(Box::new(Outage { reason: reason.clone(), since_previous, ended: None }));
+            let open =
+                Outage { reason: reason.clone(), since_previous, ended: None, has_only_waited };
+            entity.outage = Some(Box::new(open));
             EventKind::DeploymentDown { deployment, reason }
         } else {
             entity.outage = previous.map(|open| Box::new(Outage { ended: Some(now), ..*open }));

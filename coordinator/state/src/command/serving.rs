@@ -97,6 +97,9 @@ pub struct ReportOutage {
     pub is_down: bool,
     /// What the leader observes.
     pub reason: String,
+    /// Requests have failed in the wait for a turn, and no replica has failed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_only_waited: bool,
 }
 
 /// Scales or restarts a deployment at a user's request.

@@ -13,6 +13,9 @@ pub struct Outage {
     pub since_previous: Option<DurationMs>,
     /// When the recovery was reported, on the elapsed clock.
     pub ended: Option<DurationMs>,
+    /// It began with a wait for a turn, and not with a failed replica.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_only_waited: bool,
 }
 
 impl Deployment {

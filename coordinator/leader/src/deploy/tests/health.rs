@@ -63,7 +63,13 @@ fn outage_and_recovery_are_reported_once_also_across_leaders() {
     fleet.soft_state = super::session();
     fleet.run_for(60);
     let (project, deployment) = fleet.env.state.deployments.first().unwrap().0.clone();
-    let repeated = ReportOutage { project, deployment, is_down: true, reason: String::new() };
+    let repeated = ReportOutage {
+        project,
+        deployment,
+        is_down: true,
+        reason: String::new(),
+        has_only_waited: false,
+    };
     assert!(fleet.env.apply(Command::ReportOutage(Box::new(repeated))).outcome.is_err());
 
     probe_for(&mut fleet, 5, true);
@@ -211,6 +217,8 @@ fn cold_start_is_no_outage_until_it_fails_and_scaling_to_zero_is_no_recovery() {
     fleet.tamper = Box::new(|report| report.replicas.iter_mut().for_each(|it| it.ready = false));
     fleet.run_for(60);
     assert_health(&fleet, Degraded, "scaled to zero; it was down");
+    fleet.soft_state = super::session();
+    fleet.run_for(60);
     assert_eq!(reported(&fleet), [1, 0]);
 }
 
@@ -277,19 +285,24 @@ fn sleeping_model_is_down_only_without_a_gateway_or_once_a_request_has_waited_in
 
 #[test]
 fn outage_of_a_model_that_only_waited_ends_in_sleep() {
-    let mut fleet = serving(FROM_ZERO);
-    fleet.run_for(20);
-    fleet.drain("n1", None);
-    probe_for(&mut fleet, 60, true);
-    let recent = Some(RecentAnswers { unavailable: 1, ..RecentAnswers::default() });
-    fleet.tamper = Box::new(move |report| report.recent = recent);
-    fleet.run_for(1);
-    assert_eq!(reported(&fleet), [1, 0]);
+    for has_new_leader in [false, true] {
+        let mut fleet = serving(FROM_ZERO);
+        fleet.run_for(20);
+        fleet.drain("n1", None);
+        probe_for(&mut fleet, 60, true);
+        let recent = Some(RecentAnswers { unavailable: 1, ..RecentAnswers::default() });
+        fleet.tamper = Box::new(move |report| report.recent = recent);
+        fleet.run_for(1);
+        assert_eq!(reported(&fleet), [1, 0]);
 
-    fleet.tamper = Box::new(|_| {});
-    fleet.run_for(60);
-    assert_health(&fleet, Asleep, "scaled to zero");
-    assert_eq!(reported(&fleet), [1, 1]);
+        if has_new_leader {
+            fleet.soft_state = super::session();
+        }
+        fleet.tamper = Box::new(|_| {});
+        fleet.run_for(60);
+        assert_health(&fleet, Asleep, "scaled to zero");
+        assert_eq!(reported(&fleet), [1, 1], "new leader: {has_new_leader}");
+    }
 }
 
 #[test]
