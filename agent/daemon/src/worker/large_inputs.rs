@@ -67,7 +67,9 @@ impl<'a> TreePlacer<'a> {
             // A replica copies from the cache, which then keeps that copy for its next start. The
             // cache cannot evict the original meanwhile, so the two must not fill the disk.
             let is_replica = self.job.spec().serve.is_some() && !self.job.is_private_server();
-            if !is_replica || free_bytes / 3 < tree.bytes() {
+            // After a first start, the idle bytes include both.
+            let usable_bytes = free_bytes.saturating_add(stores.files.idle_bytes());
+            if !is_replica || usable_bytes / 3 < tree.bytes() {
                 return self.copy(label, tree, dest, free_bytes / 2 >= tree.bytes()).await;
             }
         }
@@ -79,7 +81,8 @@ impl<'a> TreePlacer<'a> {
         let downloader = self.ctx.blobs(self.job).downloader(label);
         let taken = SharedTree::take_cached(tree, shared, downloader).await;
         let shared_tree = taken.map_err(|error| fetch_failure(label, &error))?;
-        self.evict_for(shared_tree.missing_bytes()).await?;
+        let copied_bytes = if method.is_none() { tree.bytes() } else { 0 };
+        self.evict_for(shared_tree.missing_bytes() + copied_bytes).await?;
         shared_tree.download().await.map_err(|error| fetch_failure(label, &error))?;
         drop(download_lock);
 

@@ -20,11 +20,14 @@ const REUSED_BYTES_MIN: u64 = 1 << 20;
 /// A copy is dated back by this, so that a write within one tick of the file clock shows.
 const BACKDATING: Duration = Duration::from_secs(2);
 
+/// The object, whether the copy is executable, and its user. A copy never passes to another user, because
+/// the first may still have it open.
+type CopyKey = (Digest, bool, u32);
+
 /// A copy of an object, as it was when this process last touched it.
 #[derive(Debug, PartialEq)]
 pub(super) struct FileCopy {
-    /// The object, and whether the copy is executable.
-    key: (Digest, bool),
+    key: CopyKey,
     path: PathBuf,
     inode: u64,
     pub(super) bytes: u64,
@@ -32,7 +35,7 @@ pub(super) struct FileCopy {
 }
 
 impl FileCopy {
-    fn at(key: (Digest, bool), path: PathBuf) -> Option<Self> {
+    fn at(key: CopyKey, path: PathBuf) -> Option<Self> {
         let file = path.symlink_metadata().ok()?;
         Some(Self {
             key,
@@ -60,8 +63,8 @@ impl BlobCache {
         mut dest: &File,
         root: &Path,
     ) -> io::Result<Option<FileCopy>> {
-        let (key, path) =
-            ((content_id(&file.chunks), file.executable), root.join(file.path.as_str()));
+        let key = (content_id(&file.chunks), file.executable, dest.metadata()?.uid());
+        let path = root.join(file.path.as_str());
         let idle = self.copies().extract_if(.., |copy| copy.key == key).next();
         if let Some(idle) = idle {
             match idle.move_to(&path) {

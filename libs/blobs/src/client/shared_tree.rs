@@ -93,11 +93,13 @@ impl<'t> SharedTree<'t> {
         let io_error =
             |source| FileError::Io { operation: "create", path: dest.to_owned(), source };
         let layer = layer.map(PlaceholderLayer::add_section).transpose().map_err(io_error)?;
+        // A later change of owner would count as a change of the copy, which could then not be kept.
+        let copy_owner = scope.as_ref().filter(|_| layer.is_none()).and_then(|it| it.owner);
         let is_reusable = self.tree.files.len() >= REUSED_FILES_MIN
             && self.tree.links.is_empty()
             && !dest.exists();
         let Some((layer, scope)) = layer.clone().zip(scope).filter(|_| is_reusable) else {
-            return self.create(dest, layer, /* owner */ None).await;
+            return self.create(dest, layer, copy_owner).await;
         };
 
         let key = self.layout_key(&layer, &scope);
@@ -131,11 +133,13 @@ impl<'t> SharedTree<'t> {
         owner: Option<(u32, u32)>,
     ) -> Result<(), TransferError> {
         let (path, dirs) = (dest.to_owned(), dirs_to_create(self.tree, &RelPath::default()));
+        // Copies are moved in by their paths, which the owner must not be able to redirect yet.
+        let dir_owner = owner.filter(|_| layer.is_some());
         let root = blocking(move || {
             let root = RootDir::create(&path)?;
             for dir in dirs.iter().chain([&RelPath::default()]) {
                 root.create_dir(dir)?;
-                if let Some((user, group)) = owner {
+                if let Some((user, group)) = dir_owner {
                     fchown(root.open_dir(dir)?, Some(user), Some(group))
                         .map_err(|error| create_error(&root, dir, error))?;
                 }

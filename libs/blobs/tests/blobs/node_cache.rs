@@ -18,13 +18,14 @@ const MODEL_BYTES: u64 = 16 << 20;
 struct Node {
     served: Served,
     cache: Arc<BlobCache>,
+    stage_user: Option<(u32, u32)>,
 }
 
 impl Node {
     async fn with_limit(bytes: u64) -> Self {
         let served = serve().await;
         let cache = BlobCache::open(&served.dir.path().join("cache"), bytes).expect("opens");
-        Self { served, cache }
+        Self { served, cache, stage_user: None }
     }
 
     fn at(&self, name: &str) -> PathBuf {
@@ -55,7 +56,7 @@ impl Node {
         let downloader = self.downloader().with_counter(counter.clone());
         let taken = SharedTree::take_cached(tree, shared.clone(), downloader).await.expect("takes");
         taken.download().await.expect("downloads");
-        let scope = ReuseScope { project: "default".into(), owner: None };
+        let scope = ReuseScope { project: "default".into(), owner: self.stage_user };
         taken.place(dest, layer, Some(scope)).await.expect("places");
         (shared, counter.read())
     }
@@ -214,8 +215,8 @@ async fn placeholders_are_reused_only_if_the_stage_left_them_unchanged() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn copy_is_reused_only_if_the_replica_left_it_unchanged() {
-    let node = Node::with_limit(1 << 30).await;
+async fn copy_is_reused_only_if_the_same_user_left_it_unchanged() {
+    let mut node = Node::with_limit(1 << 30).await;
     let weights = noise(1, 2 << 20);
     write(&node.at("from"), "weights", &weights);
     let source = std::fs::File::open(node.at("from/weights")).expect("opens");
@@ -226,13 +227,19 @@ async fn copy_is_reused_only_if_the_replica_left_it_unchanged() {
     let (space, file) = (node.at("space"), node.at("space/weights"));
 
     let mut previous = None;
-    for (is_reused, is_written) in [(false, false), (true, true), (false, false)] {
+    let mut starts = vec![(None, false, false), (None, true, true), (None, false, false)];
+    if nix::unistd::geteuid().is_root() {
+        starts.extend([(Some(7), false, false), (Some(7), true, false), (Some(8), false, false)]);
+    }
+    for (user, is_reused, is_written) in starts {
+        node.stage_user = user.map(|id| (id, id));
         let (shared, _) = node.share(&tree, &space, /* layer */ None).await;
         assert!(fs_err::read(&file).expect("reads") == weights);
         // The open file keeps its inode's number from being used again.
         let opened = std::fs::File::open(&file).expect("opens");
         let inode = opened.metadata().expect("exists").ino();
         let is_same = previous.replace((inode, opened)).is_some_and(|(other, _)| other == inode);
+        assert!(user.is_none_or(|id| fs_err::metadata(&file).expect("exists").uid() == id));
         if is_written {
             fs_err::write(&file, vec![0; weights.len()]).expect("writes");
         }
