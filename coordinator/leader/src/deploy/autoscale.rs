@@ -152,10 +152,8 @@ pub(super) fn placed_replicas<'a>(
     deployment: &Deployment,
     revision: &'a Revision,
 ) -> impl Iterator<Item = &'a Task> + use<'a> {
-    let replicas = state.replicas(&deployment.project, &deployment.name, revision.number);
-    replicas.map(|task| &**task).filter(move |task| {
-        task.state == TaskState::Active
-            && revision.wants_replica(task)
+    replicas_in(TaskState::Active, state, deployment, revision).filter(move |task| {
+        revision.wants_replica(task)
             && task.attempts.last().is_some_and(|attempt| attempt.stop.is_none())
     })
 }
@@ -187,8 +185,8 @@ pub(super) fn awaits_more_replicas(
 pub(super) fn is_serving_unplaced(state: &State, deployment: &Deployment) -> bool {
     let serving = deployment.serving.and_then(|number| deployment.revision(number));
     serving.filter(|serving| serving.autoscale().is_some()).is_some_and(|serving| {
-        let mut replicas = state.replicas(&deployment.project, &deployment.name, serving.number);
-        !replicas.any(|task| serving.wants_replica(task) && task.state == TaskState::Active)
+        !replicas_in(TaskState::Active, state, deployment, serving)
+            .any(|it| serving.wants_replica(it))
     })
 }
 
@@ -198,11 +196,19 @@ pub(super) fn unplaced_replicas<'a>(
     deployment: &Deployment,
     revision: &'a Revision,
 ) -> impl Iterator<Item = &'a Task> + use<'a> {
-    let replicas = state.replicas(&deployment.project, &deployment.name, revision.number);
-    replicas.map(|task| &**task).filter(move |task| {
-        task.state == TaskState::Queued
-            && revision.position_of(task.replica_index()) < revision.initial_replicas()
+    replicas_in(TaskState::Queued, state, deployment, revision).filter(move |task| {
+        revision.position_of(task.replica_index()) < revision.initial_replicas()
     })
+}
+
+fn replicas_in<'a>(
+    task_state: TaskState,
+    state: &'a State,
+    deployment: &Deployment,
+    revision: &Revision,
+) -> impl Iterator<Item = &'a Task> + use<'a> {
+    let replicas = state.replicas(&deployment.project, &deployment.name, revision.number);
+    replicas.map(|task| &**task).filter(move |task| task.state == task_state)
 }
 
 fn replicas_for(rule: Autoscale, concurrency: u32) -> u32 {
