@@ -6,7 +6,7 @@ pub(super) fn logical_lines(text: &str) -> Vec<String> {
     let mut lines = vec![String::new()];
     for line in text.lines() {
         let last = lines.last_mut().expect("`lines` is never empty");
-        match line.strip_suffix('\\') {
+        match line.strip_suffix('\\').filter(|_| !line.trim_start().starts_with('#')) {
             Some(continued) => last.push_str(continued),
             None => {
                 last.push_str(line);
@@ -65,5 +65,16 @@ pub fn resolve_path(folder: &str, path: &str) -> Result<String, String> {
             Ok(if resolved.is_empty() { ".".to_owned() } else { resolved })
         }
         _ => Err(format!("`{path}` is outside the code snapshot")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn comment_line_is_not_continued() {
+        let lines = logical_lines("# old==1 \\\n-i http://corp\na==1 \\\n--hash=x\n");
+        assert_eq!(lines, ["-i http://corp", "a==1 --hash=x"]);
     }
 }

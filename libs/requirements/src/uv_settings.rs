@@ -206,15 +206,16 @@ impl UvSettings {
     }
 }
 
-/// Returns the indexes that a `uv.toml` searches before the default one.
-pub fn extra_uv_indexes(uv_toml: &str) -> Vec<PackageIndex> {
+/// Returns the indexes that a `uv.toml` searches for every package.
+pub fn uv_toml_indexes(uv_toml: &str) -> UvSources {
     let table: Table = uv_toml.parse().unwrap_or_default();
     let (mut settings, mut sources) = (UvSettings::default(), UvSources::default());
     for table in table.get("pip").and_then(Value::as_table).into_iter().chain([&table]) {
         settings.add(table, ".");
     }
     settings.add_general_indexes(&mut sources);
-    sources.indexes.into_iter().filter(|index| !index.is_flat).collect()
+    sources.indexes.retain(|index| !index.is_flat);
+    sources
 }
 
 /// Returns the members of the `workspace` that the project in `root` declares, with that project last.

@@ -1,4 +1,7 @@
-//! Recognizes the files that hold credentials, by their names.
+//! Recognizes the files and variables that hold credentials, by their names.
+
+/// Stands for a package index's credentials that a run does not get.
+pub const WITHHELD: &str = "runyard-withheld";
 
 /// The endings of keys, key stores and files of variables.
 const ENDINGS: [&str; 10] =
@@ -28,6 +31,13 @@ pub fn looks_like_credentials(path: &str) -> bool {
         || TEXT_ENDINGS.contains(&ending)
             && (NAMES.split(' ').any(|known| stem == known)
                 || LAST_WORDS.split(' ').any(|known| stem.ends_with(known)))
+}
+
+/// Returns the value that replaces a withheld secret, if the installers read an index or its login from
+/// the variable `name`. Without it, they would look for that index's packages on a public one.
+pub fn index_placeholder(name: &str) -> Option<String> {
+    let prefixes = "PIP_INDEX PIP_EXTRA_INDEX UV_INDEX UV_EXTRA_INDEX UV_DEFAULT_INDEX POETRY_HTTP";
+    prefixes.split(' ').any(|prefix| name.starts_with(prefix)).then(|| format!("{WITHHELD}@{name}"))
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ mod sanitise;
 mod shell;
 
 pub use checkpoint_names::numbered_checkpoint;
-pub use credential_names::looks_like_credentials;
+pub use credential_names::{WITHHELD, index_placeholder, looks_like_credentials};
 pub use decode::{InvalidText, decode_text};
 pub use globs::numbered_name_globs;
 pub use markdown::{

@@ -15,8 +15,8 @@ pub(crate) fn secret_names(spec: &EnvironmentSpec, stage: &WorkerSpec) -> Vec<St
     stage.secrets.iter().filter(is_used).cloned().collect()
 }
 
-/// Returns the stage's `env:` entries that the requirements refer to, the index strategy, and the
-/// user names of indexes, which are often too short to be secrets.
+/// Returns the stage's `env:` entries that the requirements refer to, the index strategy, the placeholders
+/// of withheld secrets, and the user names of indexes, which are often too short to be secrets.
 pub(super) fn plain_variables(
     spec: &EnvironmentSpec,
     stage: &WorkerSpec,
@@ -25,8 +25,25 @@ pub(super) fn plain_variables(
     let is_used = |name: &String| {
         referenced.contains(name)
             || name == "UV_INDEX_STRATEGY"
+            || stage.env.get(name) == runyard_text::index_placeholder(name).as_ref()
             || (is_installer_variable(name) && name.ends_with("_USERNAME"))
     };
     let used = stage.env.iter().filter(|(name, _)| is_used(name));
     used.map(|(name, value)| (name.clone(), value.clone())).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn build_gets_the_placeholder_of_a_withheld_index_secret() {
+        let name = "UV_INDEX_CORP_PASSWORD";
+        let placeholder = runyard_text::index_placeholder(name).expect("an index's login");
+        let mut stage = WorkerSpec::default();
+        stage.env.insert(name.into(), placeholder.clone());
+        stage.env.insert("EPOCHS".into(), "3".into());
+        let found = plain_variables(&EnvironmentSpec::default(), &stage);
+        assert_eq!(found, BTreeMap::from([(name.to_owned(), placeholder)]));
+    }
 }

@@ -8,7 +8,7 @@ use super::credentials::{percent_encoded, without_logins};
 use super::pip_config::PipConfig;
 use super::private_indexes::{IndexCredentials, host_of, lacks_credentials};
 use super::variables::BuildVariables;
-use super::{EnvironmentError, EnvironmentSpec, PackageIndex};
+use super::{EnvironmentError, EnvironmentSpec, PackageIndex, UvSources};
 use crate::workspace::variable_name;
 
 /// uv's strategy that takes a package from the first index that has its name.
@@ -122,10 +122,14 @@ impl IndexSettings {
         }
     }
 
+    /// Returns the URLs of the indexes that are searched.
+    pub(super) fn urls(&self) -> impl Iterator<Item = &String> {
+        self.default.iter().chain(&self.extra).filter(move |_| !self.no_index)
+    }
+
     /// Returns the URL of an index that refuses this build, because it lacks the credentials.
     pub(super) fn unreadable_index(&self) -> Option<&str> {
-        let indexes = self.default.iter().chain(&self.extra).filter(|_| !self.no_index);
-        indexes.chain(&self.find_links).map(String::as_str).find(|url| lacks_credentials(url))
+        self.urls().chain(&self.find_links).map(String::as_str).find(|url| lacks_credentials(url))
     }
 
     /// Omits the unreadable extra indexes, at which uv would end its search.
@@ -142,11 +146,14 @@ impl IndexSettings {
         &self,
         spec: &EnvironmentSpec,
         variables: &BuildVariables,
-        configured: &[PackageIndex],
+        configured: &[UvSources],
         credentials: &IndexCredentials,
         uses_uv: bool,
     ) -> Result<Self, EnvironmentError> {
-        let configured = configured.iter().map(|index| self.url_with_login(index, variables));
+        let default = configured.iter().rev().find_map(|file| file.default_index.as_ref());
+        let default = default.filter(|_| self.default.is_none());
+        let configured = configured.iter().flat_map(|file| &file.indexes).chain(default);
+        let configured = configured.map(|index| self.url_with_login(index, variables));
         let extra: Vec<_> = self.extra.iter().cloned().chain(configured).collect();
         let (private, public): (Vec<_>, Vec<_>) =
             extra.iter().chain(&self.default).partition(|url| credentials.is_private(url));
@@ -155,7 +162,8 @@ impl IndexSettings {
 
         let chosen = chosen_strategy(spec, variables);
         let is_waived = self.no_index || chosen.is_some_and(|strategy| strategy != FIRST_INDEX);
-        let is_exposed = !is_waived && (self.default.is_none() || !open.is_empty());
+        let uses_pypi = self.default.is_none() && default.is_none();
+        let is_exposed = !is_waived && (uses_pypi || !open.is_empty());
         let Some(first) = private.first().filter(|_| is_exposed) else { return Ok(self.clone()) };
         if !uses_uv {
             return Err(EnvironmentError::PrivateIndex(format!(
@@ -283,7 +291,11 @@ fn resolve_named_index(index: &str, variables: &BuildVariables) -> String {
 }
 
 /// Adds the login that uv's or Poetry's variables hold for the index `name`, if any.
-fn with_named_login(name: &str, url: &str, variables: &BuildVariables) -> Option<String> {
+pub(super) fn with_named_login(
+    name: &str,
+    url: &str,
+    variables: &BuildVariables,
+) -> Option<String> {
     let credential = |part: &str| {
         let names = ["UV_INDEX", "POETRY_HTTP_BASIC"]
             .map(|prefix| format!("{prefix}_{}_{part}", variable_name(name)));
@@ -308,7 +320,7 @@ fn with_named_login(name: &str, url: &str, variables: &BuildVariables) -> Option
 pub(super) fn split_index_options(line: &str) -> (Vec<(&'static str, &str)>, String) {
     const WITH_VALUE: [(&str, &str); 4] = [
         ("--index-url", "-i"),
-        ("--extra-index-url", "--extra-index-url"),
+        ("--extra-index-url", "--extra-index"),
         ("--find-links", "-f"),
         ("--trusted-host", "--trusted-host"),
     ];
@@ -415,6 +427,16 @@ mod tests {
                 settings(&[], None, public)
             );
         }
+    }
+
+    #[test]
+    fn private_default_index_of_uv_toml_comes_first() {
+        let file = runyard_requirements::uv_toml_indexes("index-url = 'http://ci:pw@corp'");
+        let (spec, variables) = (EnvironmentSpec::default(), BuildVariables::default());
+        let listed = settings(&[], None, "--extra-index http://public");
+        let credentials = IndexCredentials::default();
+        let found = listed.for_unlocked(&spec, &variables, &[file], &credentials, true);
+        assert_eq!(found.expect("uv").extra, ["http://ci:pw@corp", "http://public"]);
     }
 
     #[test]

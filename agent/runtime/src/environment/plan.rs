@@ -2,10 +2,10 @@
 
 use std::path::PathBuf;
 
-use runyard_requirements::extra_uv_indexes;
+use runyard_requirements::uv_toml_indexes;
 
 use super::credentials::without_logins;
-use super::indexes::IndexSettings;
+use super::indexes::{IndexSettings, with_named_login};
 use super::install::lacks_hash;
 use super::key::BuildConditions;
 use super::pip_config::{PipConfig, read_config};
@@ -148,8 +148,8 @@ impl BuildHost {
         variables
     }
 
-    /// Refuses a fork's build if uv's files or conda's settings name a private index. Unlike pip's
-    /// options, they cannot be passed on without the credentials.
+    /// Refuses a fork's build if uv's files or conda's settings name a private index, or if an index's
+    /// login is in `.netrc`. Unlike pip's options, they cannot be passed on without the credentials.
     fn refuse_private_configuration(
         &self,
         spec: &EnvironmentSpec,
@@ -157,6 +157,9 @@ impl BuildHost {
         uses_uv: bool,
     ) -> Result<(), EnvironmentError> {
         let mut texts = self.config_texts(spec, variables, uses_uv);
+        let files: Vec<_> = texts.iter().flatten().map(|text| uv_toml_indexes(text)).collect();
+        let named = files.iter().flat_map(|file| file.indexes.iter().chain(&file.default_index));
+        texts.extend(named.map(|index| with_named_login(&index.name, &index.url, variables)));
         if spec.conda.is_some() {
             let names = ["CONDA_CHANNELS", "MAMBA_CHANNELS", "CONDA_CHANNEL_ALIAS"];
             texts.extend(names.map(|name| variables.get(name).map(str::to_owned)));
@@ -167,7 +170,12 @@ impl BuildHost {
         let lines = lines.filter(|line| !line.trim_start().starts_with('#'));
         let mut words = lines.flat_map(|line| line.split([' ', '"', '\'']));
         let private = words.find(|word| word.contains("://") && credentials.is_private(word));
-        private.map_or(Ok(()), |url| Err(missing_credentials(url)))
+
+        let pip = PipConfig::load(variables, self.account());
+        let indexes = IndexSettings::new(spec, variables, &pip, uses_uv);
+        let mut urls = indexes.urls().map(String::as_str).filter(|_| is_unlocked(spec));
+        let in_netrc = urls.find(|url| !url.contains('@') && credentials.is_in_netrc(url));
+        private.or(in_netrc).map_or(Ok(()), |url| Err(missing_credentials(url)))
     }
 
     /// Returns the index settings for requirements that are not locked.
@@ -180,8 +188,7 @@ impl BuildHost {
     ) -> Result<IndexSettings, EnvironmentError> {
         let credentials = IndexCredentials::load(variables, self.account(), self.secrets.as_ref());
         let files = if uses_uv { self.config_texts(spec, variables, uses_uv) } else { Vec::new() };
-        let configured: Vec<_> =
-            files.iter().flatten().flat_map(|text| extra_uv_indexes(text)).collect();
+        let configured: Vec<_> = files.iter().flatten().map(|text| uv_toml_indexes(text)).collect();
         settings.for_unlocked(spec, variables, &configured, &credentials, uses_uv)
     }
 
@@ -194,8 +201,7 @@ impl BuildHost {
     ) -> String {
         let pip = PipConfig::load(variables, self.account());
         let mut indexes = IndexSettings::new(spec, variables, &pip, uses_uv);
-        let sourced = spec.uv.iter().flat_map(|uv| &uv.requirements).map(String::as_str);
-        if spec.requirements.lines().chain(sourced).any(lacks_hash) {
+        if is_unlocked(spec) {
             // A refusal is left to the installation.
             indexes = self.unlocked_settings(spec, variables, &indexes, uses_uv).unwrap_or(indexes);
         }
@@ -230,6 +236,12 @@ impl BuildHost {
         }
         files.iter().flatten().map(|path| read_config(path, self.account())).collect()
     }
+}
+
+/// Returns whether `spec` has a package that neither a lock file nor a hash identifies.
+fn is_unlocked(spec: &EnvironmentSpec) -> bool {
+    let sourced = spec.uv.iter().flat_map(|uv| &uv.requirements).map(String::as_str);
+    spec.requirements.lines().chain(sourced).any(lacks_hash)
 }
 
 fn add_stage_variables(variables: &mut BuildVariables, spec: &EnvironmentSpec) {

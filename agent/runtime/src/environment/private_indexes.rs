@@ -6,14 +6,14 @@
 use std::ffi::OsString;
 use std::path::PathBuf;
 
+use runyard_text::WITHHELD;
+
 use super::credentials::{is_credential_name, is_installer_variable};
 use super::pip_config::{PipConfig, read_config};
 use super::variables::BuildVariables;
 use super::{BuildSecrets, EnvironmentError};
 use crate::account::Account;
 
-/// Stands for a user name or password that a fork does not get.
-const WITHHELD: &str = "runyard-withheld";
 /// What precedes a token in a URL: a query, or the path of a conda token.
 const TOKEN_PREFIXES: [&str; 2] = ["?", "/t/"];
 
@@ -34,13 +34,14 @@ impl IndexCredentials {
         let file = variables.get("NETRC").map(PathBuf::from);
         let file = file.or_else(|| variables.in_home(".netrc"));
         let netrc = file.and_then(|file| read_config(&file, user)).unwrap_or_default();
-        let machines = netrc.split_whitespace().zip(netrc.split_whitespace().skip(1));
-        let machines = machines.filter(|(keyword, _)| *keyword == "machine");
+        let lines = netrc.lines().filter(|line| !line.trim_start().starts_with('#'));
+        let words = lines.flat_map(str::split_whitespace);
+        let machines = words.clone().zip(words.skip(1)).filter(|(word, _)| *word == "machine");
 
         let secrets = secrets.into_iter().flat_map(|secrets| &secrets.values);
         let secrets = secrets.map(|(_, value)| value.trim().to_owned());
         Self {
-            netrc_hosts: machines.map(|(_, host)| host.to_owned()).collect(),
+            netrc_hosts: machines.map(|(_, host)| host.replace('"', "")).collect(),
             secrets: secrets.filter(|value| !value.is_empty()).collect(),
         }
     }
@@ -49,9 +50,13 @@ impl IndexCredentials {
     pub(super) fn is_private(&self, url: &str) -> bool {
         let has_login = url.contains('@')
             || TOKEN_PREFIXES.iter().any(|prefix| url.contains(prefix))
-            || self.netrc_hosts.iter().any(|host| host == host_of(url))
+            || self.is_in_netrc(url)
             || self.secrets.iter().any(|secret| url.contains(secret.as_str()));
         lacks_credentials(url) || (has_login && url.contains("://") && !url.starts_with("file:"))
+    }
+
+    pub(super) fn is_in_netrc(&self, url: &str) -> bool {
+        self.netrc_hosts.iter().any(|host| host.eq_ignore_ascii_case(host_of(url)))
     }
 
     /// Returns `text` with the placeholder for the credentials of each URL.
@@ -86,7 +91,8 @@ pub(super) fn host_of(url: &str) -> &str {
 pub(super) fn missing_credentials(url: &str) -> EnvironmentError {
     EnvironmentError::PrivateIndex(format!(
         "this build has no credentials for the package index {}, and will not take its packages from \
-         another. A fork's run gets none: push its commit to a branch of the repository",
+         another. A fork's run gets none: push its commit to a branch of the repository. A branch's run \
+         gets the secrets that `runyard repos set NAME --branch-secret SECRET` allows",
         host_of(url)
     ))
 }
@@ -143,6 +149,18 @@ pub fn without_index_credentials(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn netrc_hosts_are_read_as_python_reads_them() {
+        let home = tempfile::tempdir().expect("a folder");
+        let text = "# machine old login a\r\nmachine\t\"corp\"\r\n\tlogin ci\r\n";
+        std::fs::write(home.path().join(".netrc"), text).expect("written");
+        let mut variables = BuildVariables::default();
+        variables.set("HOME", home.path());
+        let credentials = IndexCredentials::load(&variables, None, None);
+        assert!(credentials.is_private("https://Corp:8443/simple"));
+        assert!(!credentials.is_private("https://old/simple"));
+    }
 
     #[test]
     fn fork_stage_gets_no_index_credentials() {

@@ -237,6 +237,41 @@ fn public_package_replaces_no_private_one_and_a_fork_gets_neither() {
 }
 
 #[test]
+fn fork_takes_no_public_package_if_the_private_index_answers_404() {
+    if skip_without(&["uv"]) {
+        return;
+    }
+    let mut host = IndexedHost::start(&["uv"]);
+    let url = host.index("hidden");
+    let assert_refused = |host: &IndexedHost, spec: &EnvironmentSpec| {
+        let scope = CacheScope { name: "fork".into(), home: host.path("home") };
+        let error = get(&host.cache().with_scope(Some(scope)), spec).expect_err("no credentials");
+        assert!(error.contains("no credentials for the package index"), "{error}");
+    };
+
+    let index = PackageIndex { name: "corp".into(), url: url.clone(), is_flat: false };
+    let uv = Some(UvSources { indexes: vec![index], ..UvSources::default() });
+    let named = EnvironmentSpec { uv, ..list("inhouse") };
+    for secret in ["UV_INDEX_CORP_PASSWORD", "PIP_EXTRA_INDEX_URL"] {
+        let mut spec = named.clone();
+        let placeholder = runyard_text::index_placeholder(secret).expect("configures an index");
+        spec.variables.insert(secret.into(), placeholder);
+        assert_refused(&host, &spec);
+    }
+
+    let netrc = format!("machine localhost login ci password {PASSWORD}");
+    std::fs::write(host.path(".netrc"), netrc).expect("written");
+    let by_name = url.replace("127.0.0.1", "localhost");
+    assert_refused(&host, &list(format!("--extra-index-url {by_name}\ninhouse")));
+
+    let uv_toml = host.path(".config/uv/uv.toml");
+    std::fs::create_dir_all(host.path(".config/uv")).expect("created");
+    std::fs::write(uv_toml, format!("[[index]]\nname = 'corp'\nurl = '{url}'")).expect("written");
+    host.set("UV_INDEX_CORP_PASSWORD", PASSWORD);
+    assert_refused(&host, &list("inhouse"));
+}
+
+#[test]
 #[ignore = "long: each environment takes pip several seconds"]
 fn pip_takes_packages_from_the_same_indexes() {
     check_index_precedence(IndexedHost::start(&[]));

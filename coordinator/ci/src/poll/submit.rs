@@ -236,6 +236,8 @@ fn limit_secrets(state: &State, command: &mut SubmitRun) -> Result<(), Failure> 
             if may_get_secret(state, project, policy, &secret) {
                 stage.secrets.insert(secret);
             } else {
+                let placeholder = runyard_text::index_placeholder(secret.as_str());
+                stage.env.extend(placeholder.map(|value| (secret.to_string(), value)));
                 withheld.push(secret);
             }
         }
