@@ -72,6 +72,11 @@ fn data_folder_with_credentials_is_refused_unless_they_are_named() {
     assert!(!is_refused("datasets add keyed-data data --exclude !kaggle.json"));
     assert!(is_refused("run --input d=file:data -- true"));
     assert!(!is_refused("run --input d=file:data --include data/kaggle.json -- true"));
+
+    let key = format!("-----BEGIN PRIVATE KEY-----{}", " ".repeat(2300));
+    write_files(&folder, &[("cloud/shop-4f3a.json", key.as_str())]);
+    assert!(is_refused("datasets add keyed-data cloud"));
+    assert!(!is_refused("datasets add keyed-data cloud --exclude !shop-4f3a.json"));
 }
 
 #[test]

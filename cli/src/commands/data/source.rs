@@ -191,7 +191,8 @@ impl DataSource {
 /// Fails if a file looks like credentials, unless a `!` pattern in `exclude` names such files.
 fn refuse_credentials(listing: &FileListing, exclude: &[String]) -> Result<()> {
     let taken = exclude.iter().filter_map(|pattern| pattern.strip_prefix('!'));
-    let taken = taken.filter(|pattern| runyard_text::looks_like_credentials(pattern));
+    let is_json_file = |pattern: &str| pattern.ends_with(".json") && !pattern.contains('*');
+    let taken = taken.filter(|it| is_json_file(it) || runyard_text::looks_like_credentials(it));
     let taken = Vec::from_iter(taken.map(str::to_owned));
     let filter = IncludeFilter::new(&taken).map_err(CliError::usage)?;
     let is_taken = |path: &RelPath| !taken.is_empty() && filter.matches(path.as_str());

@@ -7,6 +7,7 @@ use std::path::Path;
 use runyard_text::looks_like_credentials;
 
 use super::FileListing;
+use super::ignore_rules::is_service_account_key;
 use crate::tree::RelPath;
 
 const LFS_FIRST_LINE: &[u8] = b"version https://git-lfs.github.com/spec/v1";
@@ -99,7 +100,8 @@ impl FileListing {
     /// Names the listed files that look like credentials, except those that `is_public` accepts.
     pub fn listed_credentials(&self, is_public: impl Fn(&RelPath) -> bool) -> Option<String> {
         let paths = self.files.iter().map(|file| &file.path);
-        let paths = paths.filter(|path| looks_like_credentials(path.as_str()));
+        let is_key = |path: &str| is_service_account_key(&self.root.path().join(path));
+        let paths = paths.filter(|it| looks_like_credentials(it.as_str()) || is_key(it.as_str()));
         let paths = paths.filter_map(|path| self.path_in_tree(path).ok());
         let paths = Vec::from_iter(paths.filter(|path| !is_public(path)));
         (!paths.is_empty())

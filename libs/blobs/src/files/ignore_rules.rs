@@ -200,7 +200,7 @@ fn is_repository(dir: &Path) -> bool {
 }
 
 /// Recognizes a Google Cloud key, which is named after its project. The size spares most reads.
-fn is_service_account_key(path: &Path) -> bool {
+pub(super) fn is_service_account_key(path: &Path) -> bool {
     path.extension().is_some_and(|it| it == "json")
         && path.metadata().is_ok_and(|file| (2_000..3_000).contains(&file.len()))
         && fs_err::read_to_string(path).is_ok_and(|text| text.contains("BEGIN PRIVATE KEY"))
