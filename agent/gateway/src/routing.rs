@@ -169,9 +169,8 @@ impl RoutingTable {
         if is_openai_path {
             return Ok(self.find_at_openai_path(request, keys));
         }
-        let (name_without_project, _) = split_name(name);
         match self.find_by_name(name, request) {
-            Err(refusal) if !self.by_name.contains_key(name_without_project) => {
+            Err(refusal) if !self.by_name.contains_key(split_name(name).0) => {
                 self.under_referring_page(request).map(Destination::Redirect).ok_or(refusal)
             }
             result => result.map(Destination::Prefixed),

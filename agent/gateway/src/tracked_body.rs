@@ -109,8 +109,9 @@ impl TrackedBody {
 
 /// Returns whether data holds only blank lines and the comments of server-sent events.
 fn is_keep_alive(data: &[u8]) -> bool {
-    let mut lines = data.split(|byte| *byte == b'\n');
-    lines.all(|line| matches!(line.trim_ascii(), [] | [b':', ..]))
+    let is_comment = |line: &[u8]| matches!(line.trim_ascii_start(), [] | [b':', ..]);
+    // The first test spares a large answer the search for a line's end.
+    is_comment(data) && data.split(|byte| *byte == b'\n').all(is_comment)
 }
 
 impl Drop for TrackedBody {

@@ -14,8 +14,8 @@ use crate::headers;
 /// Maximum size of a head, of trailers, or of a chunk's size line.
 const METADATA_MAX: usize = 400 * 1024;
 const HEADERS_MAX: usize = 100;
-/// Spare capacity for the headers that the gateway adds.
-const ADDED_HEADERS: usize = 2;
+/// Spare capacity for the headers that the gateway adds. Hyper reuses the map for the next request.
+const ADDED_HEADERS: usize = 8;
 
 /// Decodes the head of a response. Skips interim responses such as `100 Continue`.
 pub(super) fn head(input: &mut BytesMut) -> Result<Option<Response<()>>, BoxError> {

@@ -57,6 +57,8 @@ impl BodyReader {
         }
 
         let mut reader = Box::new(Self { fields, tokens, is_stream, ..Self::default() });
+        let length = headers::text(headers, header::CONTENT_LENGTH).and_then(|it| it.parse().ok());
+        reader.is_skipping = !is_stream && length.is_some_and(|it: usize| it > DOCUMENT_MAX);
         let coding = headers.get(header::CONTENT_ENCODING).map_or(&[][..], |it| it.as_bytes());
         match Decoder::for_coding(coding) {
             _ if content_type.starts_with("application/grpc") => reader.stop("gRPC"),
@@ -249,6 +251,21 @@ mod tests {
                 assert_eq!(reader.tokens.expect("a meter").counts().prompt_tokens, 7);
             }
         }
+    }
+
+    #[test]
+    fn answer_with_a_large_length_is_not_copied() {
+        let body =
+            format!(r#"{{"data":[{}1],"usage":{{"prompt_tokens":7}}}}"#, "1,".repeat(DOCUMENT_MAX));
+        let headers = HeaderMap::from_iter([(header::CONTENT_LENGTH, body.len().into())]);
+        let reader = BodyReader::if_needed(&headers, None, Some(TokenMeter::default()));
+        let mut reader = reader.expect("a reader");
+        for chunk in body.as_bytes().chunks(5_000) {
+            reader.read(chunk);
+            assert!(reader.document.len() <= 2 * EDGE_BYTES);
+        }
+        reader.finish(None);
+        assert_eq!(reader.tokens.expect("a meter").counts().prompt_tokens, 7);
     }
 
     #[test]

@@ -1,7 +1,9 @@
 //! Reads the token counts that servers report.
 
-use memchr::memmem;
-use serde::Deserialize as _;
+use std::sync::LazyLock;
+
+use memchr::memmem::Finder;
+use serde::Deserialize;
 use serde_json::{Deserializer, Value};
 
 use super::responses::{final_response, is_responses_path};
@@ -25,6 +27,21 @@ pub struct UsageReader {
     pub usage: Option<TokenUsage>,
 }
 
+/// An answer's `usage`, or its `timings`, which llama.cpp sends even if the client has not asked for `usage`.
+#[derive(Deserialize)]
+struct ReportedCounts {
+    prompt_tokens: Option<u64>,
+    input_tokens: Option<u64>,
+    cache_read_input_tokens: Option<u64>,
+    cache_creation_input_tokens: Option<u64>,
+    completion_tokens: Option<u64>,
+    output_tokens: Option<u64>,
+    total_tokens: Option<u64>,
+    prompt_n: Option<u64>,
+    cache_n: Option<u64>,
+    predicted_n: Option<u64>,
+}
+
 impl UsageReader {
     /// Reads the next event of a stream.
     pub fn read_event(&mut self, event: &Value) {
@@ -45,15 +62,39 @@ impl UsageReader {
     /// Finds the counts in an answer's JSON, or in parts of it, and parses nothing else. Generated
     /// text cannot pass for them, because its quotes are escaped.
     pub fn search(&mut self, json: &[u8]) {
-        let found = ["\"usage\"", "\"timings\""].into_iter().find_map(|key| {
-            let counts = memmem::find_iter(json, key).filter_map(|start| {
-                let rest = json[start + key.len()..].trim_ascii_start().strip_prefix(b":")?;
-                let value = Value::deserialize(&mut Deserializer::from_slice(rest)).ok()?;
-                usage(&Value::from_iter([(key.trim_matches('"'), value)]))
+        static USAGE: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new("\"usage\""));
+        let find = |key: &Finder<'_>| {
+            let counts = key.find_iter(json).filter_map(|start| {
+                let rest =
+                    json[start + key.needle().len()..].trim_ascii_start().strip_prefix(b":")?;
+                ReportedCounts::deserialize(&mut Deserializer::from_slice(rest)).ok()?.usage()
             });
             counts.last()
-        });
-        self.usage = found.or(self.usage);
+        };
+        self.usage = find(&USAGE).or_else(|| find(&Finder::new("\"timings\""))).or(self.usage);
+    }
+}
+
+impl ReportedCounts {
+    fn at(document: &Value, key: &str) -> Option<Self> {
+        Self::deserialize(document.get(key).filter(|value| value.is_object())?).ok()
+    }
+
+    fn prompt_and_completion(&self) -> [Option<u64>; 2] {
+        // Anthropic's `input_tokens` leaves these out.
+        let cached = [self.cache_read_input_tokens, self.cache_creation_input_tokens].into_iter();
+        let input = self.input_tokens.map(|it| cached.flatten().fold(it, u64::saturating_add));
+        [self.prompt_tokens.or(input), self.completion_tokens.or(self.output_tokens)]
+    }
+
+    fn usage(&self) -> Option<TokenUsage> {
+        // Embeddings and reranking have no completion, and the latter may have only a total.
+        let (prompt, completion) = match (self.prompt_and_completion(), self.total_tokens) {
+            ([Some(prompt), completion], _) => (prompt, completion.unwrap_or(0)),
+            ([None, None], Some(total)) => (total, 0),
+            _ => (self.prompt_n?.saturating_add(self.cache_n?), self.predicted_n?),
+        };
+        Some(TokenUsage { prompt, completion })
     }
 }
 
@@ -66,27 +107,11 @@ pub fn reports_tokens(path: &str) -> bool {
 /// Returns the token counts in an answer, or those so far in a stream's chunk.
 pub fn usage(document: &Value) -> Option<TokenUsage> {
     let answer = final_response(document).unwrap_or(document);
-    // Embeddings and reranking have no completion, and the latter may have only a total.
-    match (reported_tokens(answer), answer["usage"]["total_tokens"].as_u64()) {
-        ([Some(prompt), completion], _) | ([None, completion @ None], Some(prompt)) => {
-            Some(TokenUsage { prompt, completion: completion.unwrap_or(0) })
-        }
-        _ => {
-            // llama.cpp sends these even if the client has not asked for `usage`.
-            let count = |name: &str| document["timings"][name].as_u64();
-            let prompt = count("prompt_n")?.saturating_add(count("cache_n")?);
-            Some(TokenUsage { prompt, completion: count("predicted_n")? })
-        }
-    }
+    let usage_at = |object: &Value, key: &str| ReportedCounts::at(object, key)?.usage();
+    usage_at(answer, "usage").or_else(|| usage_at(document, "timings"))
 }
 
 /// Returns the tokens of the prompt and of the completion in an answer's `usage`.
 pub(crate) fn reported_tokens(answer: &Value) -> [Option<u64>; 2] {
-    let count = |name: &str| answer["usage"][name].as_u64();
-    let prompt = count("prompt_tokens").or_else(|| {
-        // Anthropic's `input_tokens` leaves these out.
-        let cached = ["cache_read_input_tokens", "cache_creation_input_tokens"].map(count);
-        Some(cached.into_iter().flatten().fold(count("input_tokens")?, u64::saturating_add))
-    });
-    [prompt, count("completion_tokens").or_else(|| count("output_tokens"))]
+    ReportedCounts::at(answer, "usage").map_or([None; 2], |counts| counts.prompt_and_completion())
 }
