@@ -85,7 +85,7 @@ pub(crate) async fn route(
         model.replace(&mut body.bytes, served_name);
         request.headers.insert(header::CONTENT_LENGTH, body.bytes.len().into());
     }
-    deployment.body_memory.take_over(&mut body)?;
+    deployment.body_memory.take_over(&mut body, memory)?;
     let model = adapter.is_none().then_some(model);
     Ok(OpenAiRequest::Forwarded { deployment, adapter, model, body: body.into() })
 }

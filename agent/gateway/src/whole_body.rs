@@ -22,26 +22,33 @@ const BODY_BYTES_MAX: usize = 32 << 20;
 const TOTAL_BYTES_MAX: usize = 256 << 20;
 /// The memory for those bodies of one deployment that have yet to be sent on.
 const ROUTED_BYTES_MAX: usize = 512 << 20;
+/// The same for all deployments. Each may hold [`BODY_BYTES_MAX`] besides, whatever the others hold.
+const ALL_ROUTED_BYTES_MAX: usize = 1 << 30;
 const MEMORY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time for a whole body, because a slow one holds its memory.
 const READ_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Debug)]
-pub(crate) struct BodyMemory(Arc<Semaphore>);
+pub(crate) struct BodyMemory {
+    reading: Arc<Semaphore>,
+    routed: Arc<Semaphore>,
+}
 
 #[derive(Debug)]
 pub(crate) struct RoutedBodyMemory(Arc<Semaphore>);
 
 /// A body, which frees its part of the memory once it has been sent on.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct WholeBody {
     pub(crate) bytes: Vec<u8>,
     memory: Option<OwnedSemaphorePermit>,
+    shared_memory: Option<OwnedSemaphorePermit>,
 }
 
 impl Default for BodyMemory {
     fn default() -> Self {
-        Self(Arc::new(Semaphore::new(TOTAL_BYTES_MAX)))
+        let memory = |bytes| Arc::new(Semaphore::new(bytes));
+        Self { reading: memory(TOTAL_BYTES_MAX), routed: memory(ALL_ROUTED_BYTES_MAX) }
     }
 }
 
@@ -49,7 +56,7 @@ impl BodyMemory {
     pub(crate) async fn read(&self, body: &ReplayableBody) -> Result<WholeBody, Refusal> {
         let mut source = body.begin_attempt();
         let length = source.size_hint().exact().map(|it| usize::try_from(it).unwrap_or(usize::MAX));
-        let mut whole = WholeBody { bytes: Vec::new(), memory: None };
+        let mut whole = WholeBody::default();
         self.reserve(&mut whole, length.unwrap_or(0), length).await?;
 
         let deadline = Instant::now() + READ_TIMEOUT;
@@ -100,7 +107,7 @@ impl BodyMemory {
         if needed > REPLAY_MAX && body.memory.is_none() {
             let bytes = length.unwrap_or(BODY_BYTES_MAX);
             let acquired =
-                timeout(MEMORY_TIMEOUT, Arc::clone(&self.0).acquire_many_owned(bytes as u32));
+                timeout(MEMORY_TIMEOUT, Arc::clone(&self.reading).acquire_many_owned(bytes as u32));
             let Ok(Ok(memory)) = Box::pin(acquired).await else {
                 let error = "the gateway holds too many large requests".to_owned();
                 let remedy = "try again later, or send it to /DEPLOYMENT/v1/...".to_owned();
@@ -120,14 +127,19 @@ impl Default for RoutedBodyMemory {
 }
 
 impl RoutedBodyMemory {
-    /// Frees a body's part of the [`BodyMemory`]. It never waits, which would hold up other deployments.
-    pub(crate) fn take_over(&self, body: &mut WholeBody) -> Result<(), Refusal> {
+    /// Frees a body's memory for reading. It never waits, which would hold up other deployments.
+    pub(crate) fn take_over(&self, body: &mut WholeBody, all: &BodyMemory) -> Result<(), Refusal> {
         let Some(memory) = &mut body.memory else { return Ok(()) };
-        let acquired = Arc::clone(&self.0).try_acquire_many_owned(memory.num_permits() as u32);
-        *memory = acquired.map_err(|_| {
-            let error = "too many large requests wait for this model".to_owned();
+        let bytes = memory.num_permits() as u32;
+        let refusal = |_| {
+            let error = "too many large requests wait at this gateway".to_owned();
             Refusal::unavailable(error, "try again later, or send it to /DEPLOYMENT/v1/...".into())
-        })?;
+        };
+        let acquire = |from| Semaphore::try_acquire_many_owned(from, bytes).map_err(refusal);
+        *memory = acquire(Arc::clone(&self.0))?;
+        if ROUTED_BYTES_MAX - self.0.available_permits() > BODY_BYTES_MAX {
+            body.shared_memory = Some(acquire(Arc::clone(&all.routed))?);
+        }
         Ok(())
     }
 }
@@ -151,13 +163,13 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn waiting_bodies_use_up_only_their_own_deployments_memory() {
+    async fn waiting_bodies_are_limited_and_leave_memory_for_other_deployments() {
         let shared = BodyMemory::default();
         let routed_to = |deployment: &RoutedBodyMemory| {
-            let mut body = WholeBody { bytes: Vec::new(), memory: None };
+            let mut body = WholeBody::default();
             let reserving = shared.reserve(&mut body, BODY_BYTES_MAX, None);
             reserving.now_or_never().expect("no wait").expect("memory");
-            deployment.take_over(&mut body).map(|()| body)
+            deployment.take_over(&mut body, &shared).map(|()| body)
         };
         let (asleep, ready) = (RoutedBodyMemory::default(), RoutedBodyMemory::default());
 
@@ -166,5 +178,12 @@ mod tests {
         assert!(routed_to(&ready).is_ok());
         waiting.pop();
         assert!(routed_to(&asleep).is_ok());
+
+        let others: [RoutedBodyMemory; 5] = Default::default();
+        for other in &others {
+            waiting.extend((0..20).filter_map(|_| routed_to(other).ok()));
+        }
+        assert_eq!(waiting.len(), ALL_ROUTED_BYTES_MAX / BODY_BYTES_MAX + 1 + others.len());
+        assert!(routed_to(&ready).is_ok());
     }
 }
