@@ -9,7 +9,7 @@ use http::{Request, Response};
 use http_body_util::{BodyExt as _, Full};
 use runyard_capture::record::{BODY_BYTES_MAX, Outcome, Record, RequestRecord, read_segment};
 use runyard_gateway::{GatewayOptions, Route, RouteKey, RouteRevision, UploadResult};
-use runyard_types::{CaptureSettings, Digest, DurationMs};
+use runyard_types::{ByteSize, CaptureSettings, Digest, DurationMs, FileSettings};
 use serde_json::json;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
@@ -181,6 +181,28 @@ async fn unreadable_bodies_and_error_answers_are_never_recorded() {
             "request_oversized": 1
         })
     );
+}
+
+#[tokio::test]
+#[ignore = "long: uploads 420 MB at once, and needs 3 GB of free disk space"]
+async fn burst_of_400_mb_loses_no_upload() {
+    const UPLOADS: usize = 140;
+    let files =
+        FileSettings { sample_ppm: CaptureSettings::SAMPLE_ALL, max_size: ByteSize(1 << 30) };
+    let capture = Some(CaptureSettings { files: Some(files), ..settings() });
+    let env = Env::serving(vec![Route { capture, ..capturing(&model().await) }]).await;
+
+    let photo = Bytes::from([&b"\x89PNG\r\n\x1a\n"[..], &vec![0xff_u8; 3_000_000][..]].concat());
+    let uploads = (0..UPLOADS).map(|_| {
+        let request = Request::post(env.uri("/digits/predict")).header("content-type", "image/png");
+        env.send(request.body(Full::new(photo.clone())).expect("a request"))
+    });
+    assert!(futures::future::join_all(uploads).await.iter().all(|answer| answer.status == 200));
+
+    let captured = stop(&env).await;
+    let files = captured.requests.iter().flat_map(|request| &request.files);
+    let kept = files.filter(|file| file.bytes == photo).count();
+    assert_eq!((kept, captured.skipped), (UPLOADS, BTreeMap::new()));
 }
 
 #[tokio::test]
