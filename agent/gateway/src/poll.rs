@@ -3,21 +3,23 @@
 use std::future::ready;
 
 use http::request::Parts;
-use http::{HeaderValue, Response, StatusCode, header};
+use http::{HeaderValue, Method, Response, StatusCode, header};
 use http_body_util::BodyExt as _;
 use serde_json::json;
 
 use crate::body::{ResponseBody, full_body};
 use crate::health::RequestClass;
 use crate::response::{self, ErrorForm, Refusal};
+use crate::watch::RequestProfile;
 use crate::{grpc, preflight};
 
-/// Returns whether a request is a poll. Clients need the server's own answer to a preflight, and its
-/// list of models even if that is the readiness path.
+/// Returns whether a request is a poll. Clients need the server's own answer to a preflight, and to
+/// a readiness path such as `/v1/models` or `/info`.
 pub(crate) fn is_poll(request: &Parts, class: RequestClass) -> bool {
     class == RequestClass::Trivial
         && !preflight::is_preflight(request)
-        && !request.uri.path().trim_end_matches('/').ends_with("/v1/models")
+        && (!matches!(request.method, Method::GET | Method::HEAD)
+            || RequestProfile::has_health_name(request.uri.path()))
 }
 
 /// Answers a poll of a sleeping model, in a form that the monitor can read.

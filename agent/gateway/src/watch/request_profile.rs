@@ -45,9 +45,7 @@ impl RequestProfile {
 
         let is_health_check = if is_read {
             let is_ready_path = !path.is_empty() && path == ready_path.trim_end_matches('/');
-            let has_health_name =
-                path.rsplit('/').next().is_some_and(|name| HEALTH_NAMES.contains(&name));
-            has_health_name || is_ready_path && uri.query().is_none()
+            Self::has_health_name(path) || is_ready_path && uri.query().is_none()
         } else {
             method == Method::OPTIONS || path.starts_with(GRPC_HEALTH_PREFIX)
         };
@@ -58,6 +56,10 @@ impl RequestProfile {
             values.fold(HASH_START, |sum, value| hash(sum, value.as_bytes()))
         });
         Self { kind: RequestKind { hash: kind_hash, is_read }, client, is_health_check }
+    }
+
+    pub(crate) fn has_health_name(path: &str) -> bool {
+        path.trim_end_matches('/').rsplit('/').next().is_some_and(|it| HEALTH_NAMES.contains(&it))
     }
 
     pub(crate) fn class(&self) -> RequestClass {

@@ -215,22 +215,22 @@ async fn polls_dilute_neither_error_rates_nor_latencies() {
 }
 
 #[tokio::test]
-async fn preflight_and_list_of_models_wake_an_open_deployment() {
+async fn preflight_and_read_of_the_ready_path_wake_an_open_deployment() {
     let (env, backend) = (Env::start().await, Backend::saying("awake").await);
     let mut asleep = autoscaled(&[]);
-    asleep.readiness_probe.path = "/v1/models".into();
+    asleep.readiness_probe.path = "/info".into();
     env.gateway.set_routes(vec![route(2, vec![asleep])]);
     let preflight = http::Request::options(env.uri("/digits/predict"))
         .header("origin", "https://app.example")
         .header("access-control-request-method", "POST");
 
-    let (preflight, models, ()) = tokio::join!(
+    let (preflight, info, ()) = tokio::join!(
         env.send(preflight.body(Default::default()).expect("a request")),
-        env.get("/digits/v1/models"),
+        env.get("/digits/info"),
         async {
             env.until(2, "awaited", |report| report.concurrency == 2).await;
             env.gateway.set_routes(vec![route(2, vec![autoscaled(&[backend.address])])]);
         }
     );
-    assert_eq!([preflight.body, models.body], ["awake", "awake"]);
+    assert_eq!([preflight.body, info.body], ["awake", "awake"]);
 }
