@@ -22,14 +22,23 @@ use crate::report::Note;
 use crate::sink::{Column, RowSink};
 use crate::text::Text;
 
+/// Maximum number of line ends above a header.
+const TITLE_LINES_MAX: usize = 200;
+
 pub(crate) fn read(
     input: &Input<'_>,
     is_tsv: bool,
     output: &mut Output<'_>,
 ) -> Result<(), TableError> {
     let mut text = rows::open_text(input)?;
-    let mut survey =
-        Survey { dialect: dialect::detect(&mut text, is_tsv)?, shapes: Vec::new(), note: None };
+    let lines = dialect::read_sample(&mut text)?.split_inclusive(['\r', '\n']);
+    let title_lines = lines.clone().take(TITLE_LINES_MAX).position(|it| output.sink.is_header(it));
+    let title_bytes: usize = lines.take(title_lines.unwrap_or(0)).map(str::len).sum();
+    text.consume(title_bytes);
+
+    let mut dialect = dialect::detect(&mut text, is_tsv)?;
+    dialect.header_offset += title_bytes;
+    let mut survey = Survey { dialect, shapes: Vec::new(), note: None };
     if needs_survey(input.purpose(), survey.dialect, text)? {
         survey = Survey::of(input, survey.dialect, output.sink)?;
     }

@@ -42,6 +42,11 @@ pub trait RowSink {
         ColumnRole::Other
     }
 
+    /// Returns whether a line of a CSV file can be its header. Lines above the first such are skipped.
+    fn is_header(&self, _line: &str) -> bool {
+        true
+    }
+
     /// Receives the size that a Parquet file declares, before any row. `values` counts list items.
     fn announce_size(&mut self, _rows: u64, _values: u64) -> Result<(), Stop> {
         Ok(())

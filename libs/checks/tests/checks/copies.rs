@@ -93,6 +93,19 @@ fn only_selected_rows_are_the_test_and_a_bad_table_is_named() {
 }
 
 #[test]
+fn title_above_a_training_tables_header_hides_no_copies() {
+    let test = table("x,label", 0..100, |it| format!("{it},a"));
+    for (header, delimiter) in [
+        ("Export, March\r\n\r\nx;label", ';'),
+        ("Export,\n,\n\"X\",\"Label\"", ','),
+        ("# by label\n# 5\" disks\nx,label", ','),
+    ] {
+        let files = [test.clone(), table(header, 70..500, |it| format!("{it}{delimiter}a"))];
+        assert_eq!(copied(&files, &TestColumns::default()), Some(30), "{header}");
+    }
+}
+
+#[test]
 fn text_in_another_unicode_form_is_a_copy() {
     let side = |word: &str, rows| table(word, rows, |it| format!("{word} {it}"));
     let files = [side("caf\u{e9}", 0..100), side("cafe\u{301}", 70..20_000)];

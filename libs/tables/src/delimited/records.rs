@@ -15,7 +15,7 @@ pub(super) struct Dialect {
     pub(super) quoting: bool,
     /// Whether a space follows each delimiter, so that an opening quote can come after spaces.
     pub(super) has_spaces: bool,
-    /// The length of the text before the header, which names the delimiter.
+    /// The length of the text before the header: a title, or a line that names the delimiter.
     pub(super) header_offset: usize,
 }
 

@@ -129,7 +129,7 @@ impl RowSearch {
 
     /// Adds a table of the test, before any of the training. Fails if its first rows are unreadable.
     pub fn add_test(&mut self, path: &str, file: TableFile<'static>) -> Result<(), TableError> {
-        let mut names = self.column_names(path, &file)?;
+        let mut names = self.column_names(path, &file, &Names::new())?;
         // A copy in the training data has another value there, such as `train` for `split`.
         names.retain(|name| self.settings.filter.keys().all(|column| fold(column) != *name));
         self.tests.entry(names).or_default().push((path.to_owned(), file));
@@ -143,9 +143,8 @@ impl RowSearch {
         path: &str,
         file: &TableFile<'_>,
     ) -> Result<(), TableError> {
-        let other_names = self.column_names(path, file)?;
         for (names, tables) in &self.tests {
-            let shared = names & &other_names;
+            let shared = names & &self.column_names(path, file, names)?;
             if 2 * shared.len() <= names.len() {
                 continue;
             }
@@ -174,9 +173,15 @@ impl RowSearch {
         found.filter(Copies::exceed_chance).max_by_key(|it| it.copied)
     }
 
-    fn column_names(&self, path: &str, file: &TableFile<'_>) -> Result<Names, TableError> {
-        let (compared, filter, mut on_row) = (Names::new(), BTreeMap::new(), |_: u64| ());
-        let mut sink = RowHasher::new(&compared, &filter, &mut on_row);
+    /// Takes a line with most of the `expected` names for the header.
+    fn column_names(
+        &self,
+        path: &str,
+        file: &TableFile<'_>,
+        expected: &Names,
+    ) -> Result<Names, TableError> {
+        let (filter, mut on_row) = (BTreeMap::new(), |_: u64| ());
+        let mut sink = RowHasher::new(expected, &filter, &mut on_row);
         sink.rows_left = COLUMN_ROWS;
         sink.read(path, file)?;
 
@@ -244,6 +249,11 @@ impl RowSink for RowHasher<'_> {
         let is_wanted = required.is_some() || self.compared.contains(&name);
         self.columns.push(TableColumn { name, required });
         Ok(is_wanted)
+    }
+
+    fn is_header(&self, line: &str) -> bool {
+        let names = line.split([',', ';', '\t', '|']).map(|it| fold(it.trim().trim_matches('"')));
+        2 * names.filter(|name| self.compared.contains(name)).count() > self.compared.len()
     }
 
     fn start_row(&mut self, _position: Position) -> Result<(), Stop> {
