@@ -29,10 +29,10 @@ mod unopened_model;
 mod unused_weights;
 mod wear;
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use runyard_blobs::store::unless_unavailable;
@@ -49,6 +49,7 @@ use runyard_types::{Cause, Digest, TaskKey};
 use tokio::sync::watch;
 use tonic::Status;
 
+use self::child_process::CHILD_TIMEOUT;
 use self::decision::{decision_command, fail_command};
 use self::earlier_runs::LoadedRun;
 use self::judge::{Judgement, judge};
@@ -68,16 +69,18 @@ pub(crate) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
     let ctx = &ctx;
     let mut changes = ctx.replicated.watch();
     let mut view = ctx.replicated.local_view();
-    let mut in_progress = BTreeSet::new();
+    let mut in_progress = BTreeMap::<TaskKey, Instant>::new();
     let mut steps = FuturesUnordered::new();
     let mut waiting = undecided_gates(&view.state, &in_progress).into_iter();
     let mut requeue = Requeue::OnChange;
 
     loop {
-        while steps.len() < CONCURRENT_GATES_MAX
+        // A search for the test can take hours, for which other gates must not wait.
+        while in_progress.values().filter(|start| start.elapsed() < CHILD_TIMEOUT).count()
+            < CONCURRENT_GATES_MAX
             && let Some(key) = waiting.next()
         {
-            in_progress.insert(key.clone());
+            in_progress.insert(key.clone(), Instant::now());
             let view = Arc::clone(&view);
             steps.push(async move { (advance(ctx, &view, &key).await, key) });
         }
@@ -105,11 +108,11 @@ pub(crate) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
 }
 
 /// Returns the undecided gates that are not in `in_progress`.
-fn undecided_gates(state: &State, in_progress: &BTreeSet<TaskKey>) -> Vec<TaskKey> {
+fn undecided_gates(state: &State, in_progress: &BTreeMap<TaskKey, Instant>) -> Vec<TaskKey> {
     let tasks = state.active_tasks.iter().filter_map(|key| state.tasks.get(key));
     let undecided =
         tasks.filter(|task| state.needs_verdict(task) && gate_of(state, task).is_some());
-    undecided.map(|task| task.key.clone()).filter(|key| !in_progress.contains(key)).collect()
+    undecided.map(|task| task.key.clone()).filter(|key| !in_progress.contains_key(key)).collect()
 }
 
 /// Sleeps briefly, then waits for a state change.
@@ -163,6 +166,12 @@ async fn advance(
         .ok_or_else(store_unavailable)?
     };
 
+    // The run may be cancelled, or an alias may move. The next pass compares against the new model.
+    let is_outdated = || {
+        let now = ctx.replicated.local_view();
+        now.state.tasks.get(key).is_none_or(|task| !now.state.needs_verdict(task))
+            || baseline_releases(&now.state, run, gate) != baseline_releases(&view.state, run, gate)
+    };
     let command = match prepared {
         Ok(GateStep::Wait) => return Ok(Requeue::OnChange),
         // A baseline model must be evaluated first.
@@ -172,17 +181,20 @@ async fn advance(
             let judged = judge(ctx, (run, gate), job, fallbacks, &mut notes, &awaits_store).await;
             match judged {
                 Err(_) if awaits_store.load(Ordering::Relaxed) => return Err(store_unavailable()),
-                // An alias moved during the evaluation. The next pass compares against the new model.
-                Ok(_)
-                    if baseline_releases(&ctx.replicated.local_view().state, run, gate)
-                        != baseline_releases(&view.state, run, gate) =>
-                {
-                    return Ok(Requeue::OnChange);
-                }
+                Ok(_) if is_outdated() => return Ok(Requeue::OnChange),
                 Ok(Judgement::NeedsReference(command)) => *command,
                 Ok(Judgement::Decided(result)) => {
                     notes.remarks.extend(anchor_remarks(current.in_state(), gate, &result.record));
-                    decision_command(ctx, &view.state, (run, gate), key, result, *notes).await?
+                    let decide =
+                        decision_command(ctx, &view.state, (run, gate), key, result, *notes);
+                    let mut decide = Box::pin(decide);
+                    loop {
+                        match tokio::time::timeout(RETRY_INTERVAL, &mut decide).await {
+                            _ if is_outdated() => return Ok(Requeue::OnChange),
+                            Ok(command) => break command?,
+                            Err(_) => {}
+                        }
+                    }
                 }
                 Err(reason) => fail_command(key, Cause::Error, reason),
             }

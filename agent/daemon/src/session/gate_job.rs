@@ -15,24 +15,33 @@ use runyard_types::{Digest, ProjectName};
 
 use crate::client::CoordinatorClient;
 
-/// The leader waits no longer.
-const TIMEOUT: Duration = Duration::from_secs(300);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Sends one report. The job is downloaded into a temporary directory inside `scratch`.
+/// Sends empty reports while the job runs, and then its answer. The job is downloaded into a temporary
+/// directory inside `scratch`.
 pub(super) async fn handle(
     client: &CoordinatorClient,
     request: SurveyRequest,
     user: Option<Account>,
     scratch: PathBuf,
 ) {
-    let work = Box::pin(run(client, &request, user, scratch));
-    let Ok(answer) = tokio::time::timeout(TIMEOUT, work).await else { return };
+    let mut work = Box::pin(run(client, &request, user, scratch));
+    let mut leader = AgentClient::new(client.channels.unary());
     let mut report = SurveyReport { ticket: request.ticket.clone(), ..SurveyReport::default() };
+    let answer = loop {
+        if let Ok(answer) = tokio::time::timeout(PROGRESS_INTERVAL, &mut work).await {
+            break answer;
+        }
+        if !leader.surveyed(report.clone()).await.is_ok_and(|done| !done.get_ref().unwanted) {
+            return;
+        }
+    };
     match answer {
+        Ok(answer) if answer.is_empty() => report.refused = "the job gave no answer".to_owned(),
         Ok(answer) => report.gate_answer = answer.into(),
         Err(error) => report.refused = error_chain(&error),
     }
-    if let Err(status) = AgentClient::new(client.channels.unary()).surveyed(report).await {
+    if let Err(status) = leader.surveyed(report).await {
         // The next leader repeats the request.
         tracing::debug!(%status, "failed to report a gate's job");
     }

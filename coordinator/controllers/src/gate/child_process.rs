@@ -25,7 +25,7 @@ use super::live::run_job;
 use super::row_count_job::{RowCount, count_job_rows};
 
 /// Wall-clock timeout for the child.
-const CHILD_TIMEOUT: Duration = Duration::from_secs(300);
+pub(super) const CHILD_TIMEOUT: Duration = Duration::from_secs(300);
 /// Address space limit, in bytes.
 const MEMORY_BYTES_MAX: u64 = 4 << 30;
 /// CPU time limit, in seconds.
@@ -77,14 +77,15 @@ pub(super) async fn count_in_child(
     run(&mut command, input, CHILD_TIMEOUT).await
 }
 
-/// Like [`evaluate_in_child`], for the job that looks for a test in training data.
+/// Like [`evaluate_in_child`], for the job that looks for a test in training data. Its time
+/// grows with that data, and has no limit.
 pub(super) async fn find_copies_in_child(
     program: &Path,
     input: impl Stream<Item = Result<Bytes, String>>,
 ) -> Result<SearchAnswer, String> {
     let mut command = child_command(program);
     command.env(COPIES_VARIABLE, "1");
-    run(&mut command, input, CHILD_TIMEOUT).await
+    run(&mut command, input, Duration::MAX).await
 }
 
 /// Like [`evaluate_in_child`], for a job of the live controller.
@@ -181,12 +182,14 @@ fn failure_reason(output: &Output) -> String {
 
 /// Entry point of the gate's child process. Returns the exit code.
 pub fn gate_child_main() -> i32 {
-    limit_own_resources(MEMORY_BYTES_MAX, CPU_SECONDS_MAX);
+    let is_search = std::env::var_os(COPIES_VARIABLE).is_some();
+    let cpu_seconds = if is_search { u64::from(u32::MAX) } else { CPU_SECONDS_MAX };
+    limit_own_resources(MEMORY_BYTES_MAX, cpu_seconds);
     let input = std::io::stdin().lock();
     let answer = match std::env::var_os(COMPARE_VARIABLE) {
         Some(_) => encode(&compare_examples(input)),
         None if std::env::var_os(COUNT_VARIABLE).is_some() => encode(&count_job_rows(input)),
-        None if std::env::var_os(COPIES_VARIABLE).is_some() => encode(&search(input)),
+        None if is_search => encode(&search(input)),
         None if std::env::var_os(LOOK_VARIABLE).is_some() => run_job(input),
         None => encode(&judge(input)),
     };

@@ -44,6 +44,9 @@ pub(super) async fn find(
     evaluation: &Stage,
     record: &mut DecisionRecord,
 ) -> Result<Option<SetupQuestion>, Status> {
+    if evaluation.allowed.contains(&Risk::TestInTraining) {
+        return Ok(None);
+    }
     let (loaded, stage) = (current.clone(), evaluation.clone());
     let list = move |store: &BlobStore| {
         let mut files = read_files(store, (&*loaded.state, &*loaded.run), &stage);
@@ -68,7 +71,7 @@ pub(super) async fn find(
     for data in &on_hosts {
         if found.is_none() && !test.is_empty() {
             let job = test_job(&test, evaluation, &mut unlisted);
-            found = Box::pin(copies_on_host(ctx, current, job, data, &mut unlisted)).await;
+            found = Box::pin(copies_on_host(ctx, current, job, data, &mut unlisted)).await?;
         }
     }
 

@@ -10,6 +10,7 @@ use runyard_leader::scheduling::demands::demand;
 use runyard_leader::scheduling::placement::feasible_nodes;
 use runyard_proto::agent::{SurveyRequest, to_agent};
 use runyard_types::{Digest, NodeName, ProjectName, StageName, decode};
+use tonic::Status;
 
 use super::Finding;
 use super::search::{SearchAnswer, SearchJob};
@@ -19,28 +20,29 @@ use crate::gate::job::job_header;
 use crate::gate::rows::read_store;
 use crate::leaks::HostData;
 
-/// How long all nodes together may take for one stage.
-const TIMEOUT: Duration = Duration::from_secs(300);
+/// How long a searching agent may send no report.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
 
-/// If a node answers, replaces the notes about `data` in `unlisted` by what that node left out.
+/// If a node answers, replaces the notes about `data` in `unlisted` by what that node left out. Fails if
+/// a search is interrupted, so that the gate repeats it.
 pub(super) async fn copies_on_host(
     ctx: &ControllerContext,
     current: &LoadedRun,
     (mut job, contents): (SearchJob, Vec<ContentRef>),
     data: &HostData,
     unlisted: &mut BTreeSet<String>,
-) -> Option<Finding> {
+) -> Result<Option<Finding>, Status> {
     (job.paths, job.test_paths) = (data.paths.values().cloned().collect(), data.test_paths.clone());
-    let header = job_header(&job, contents.len()).ok()?;
+    let Ok(header) = job_header(&job, contents.len()) else { return Ok(None) };
 
     let (project, _guard) = (current.run.project.clone(), ctx.store.guard_against_collection());
     let put = move |store: &BlobStore| put_job(store, &project, header, &contents);
-    let root = read_store(&ctx.store, put).await.ok()??;
+    let Some(root) = read_store(&ctx.store, put).await? else { return Ok(None) };
     let asking = Box::pin(ask(ctx, current, &data.stage, root));
-    let (found, left_out) = tokio::time::timeout(TIMEOUT, asking).await.ok()??;
+    let Some((found, left_out)) = asking.await? else { return Ok(None) };
     unlisted.retain(|note| !data.paths.contains_key(note));
     unlisted.extend(left_out);
-    found
+    Ok(found)
 }
 
 /// Stores the child's input as a tree of numbered parts.
@@ -67,9 +69,11 @@ async fn ask(
     current: &LoadedRun,
     stage: &StageName,
     root: Digest,
-) -> Option<SearchAnswer> {
+) -> Result<Option<SearchAnswer>, Status> {
     let (state, project) = (&*current.state, &current.run.project);
-    let task = state.stage_tasks(project, &current.run.name, stage).next()?;
+    let Some(task) = state.stage_tasks(project, &current.run.name, stage).next() else {
+        return Ok(None);
+    };
     let workers = task.attempts.last().into_iter().flat_map(|attempt| &attempt.workers);
     let mut nodes: Vec<NodeName> = workers.map(|worker| worker.node.clone()).collect();
     let mut others = feasible_nodes(state, &demand(state, task));
@@ -85,15 +89,25 @@ async fn ask(
         };
         let sent = ctx.fingerprint_lookups.tickets.send_request(&ctx.soft_state, &node, request);
         let Some(mut ticket) = sent.await else { continue };
-        let Some(report) = ticket.responses.recv().await else { continue };
+        let report = loop {
+            match tokio::time::timeout(SILENCE_MAX, ticket.responses.recv()).await {
+                Ok(Some(report)) if report.gate_answer.is_empty() && report.refused.is_empty() => {}
+                Ok(Some(report)) => break report,
+                _ => {
+                    return Err(Status::unavailable(format!(
+                        "{node} stopped its search for a test"
+                    )));
+                }
+            }
+        };
         // An older agent refuses the request, as a scan without a path.
         let reason = match decode::<Result<SearchAnswer, String>>("an answer", &report.gate_answer)
         {
-            Ok(Ok(answer)) => return Some(answer),
+            Ok(Ok(answer)) => return Ok(Some(answer)),
             Ok(Err(reason)) => reason,
             Err(error) => format!("{error}; {}", report.refused),
         };
         tracing::info!(%project, %node, reason, "failed to search host data for a test");
     }
-    None
+    Ok(None)
 }

@@ -8,7 +8,6 @@ use std::io::{self, ErrorKind, Read, Seek as _};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use nix::sys::statvfs::statvfs;
 use runyard_blobs::chunk::{Chunker, UNSPLIT_FILE_BYTES_MAX};
@@ -25,17 +24,14 @@ use super::test_files::TestFiles;
 use super::{Finding, file_finding};
 use crate::gate::job::{read_exactly, read_job};
 
-/// Below the child's limits, so that what was found by then is not lost.
-const TIME_MAX: Duration = Duration::from_secs(200);
-/// Limit on the files that are listed on a host.
-const FILES_MAX: usize = 1_000_000;
+/// Limit on the files that are listed on a host, so that the list fits in the child's memory.
+const FILES_MAX: usize = 5_000_000;
 /// Limit on archives inside each other.
 const DEPTH_MAX: usize = 3;
 /// The note shows fewer.
 const UNLISTED_MAX: usize = 10;
 /// Reading a table needs random access, so one from a stream is first copied: to memory, or else to disk.
 const SPOOL_MEMORY_BYTES: u64 = 128 << 20;
-const SPOOL_BYTES_MAX: u64 = 8 << 30;
 const SPOOL_FOLDER: &str = "/var/tmp";
 
 /// A file's location, its path in its source, and its size.
@@ -59,12 +55,10 @@ pub(super) struct SearchJob {
 pub(in crate::gate) type SearchAnswer = (Option<Finding>, BTreeSet<String>);
 
 /// Fails if the job has paths, and this host has none of them.
-pub(in crate::gate) fn search(input: impl Read) -> Result<SearchAnswer, String> {
-    let deadline = Instant::now() + TIME_MAX;
-    let mut input = Timed(input, deadline);
+pub(in crate::gate) fn search(mut input: impl Read) -> Result<SearchAnswer, String> {
     let job: SearchJob = read_job(&mut input)?;
     let (files, rows) = (job.test.counter(), RowSearch::new(job.columns.clone()));
-    let mut search = Search { job: &job, files, rows, unlisted: BTreeSet::new(), deadline };
+    let mut search = Search { job: &job, files, rows, unlisted: BTreeSet::new() };
     for (location, path, size) in &job.test_tables {
         let table = TableFile::Shared(Arc::new(read_exactly(&mut input, *size as usize)?));
         let result = search.rows.add_test(path, table).map_err(io::Error::other);
@@ -105,13 +99,11 @@ struct Search<'a> {
     files: CopyCounter<Digest>,
     rows: RowSearch,
     unlisted: BTreeSet<String>,
-    deadline: Instant,
 }
 
 impl Search<'_> {
     fn add_host_file(&mut self, location: &str, path: &str, size: u64) -> io::Result<()> {
-        let deadline = self.deadline;
-        let open = || in_time(deadline).and_then(|()| Ok(Timed(File::open(location)?, deadline)));
+        let open = || File::open(location);
         let may_be_copy = self.job.test.sizes.contains(&size);
         let content = if may_be_copy { Some(content_of(open()?)?) } else { None };
 
@@ -120,7 +112,7 @@ impl Search<'_> {
         } else if archive_stem(path).is_some() {
             self.add_stream(location, path, &mut open()?, 0)
         } else if self.wants_rows(path) {
-            let table = TableFile::Shared(Arc::new(open()?));
+            let table = TableFile::Shared(Arc::new(DiskTable(open()?)));
             self.rows.add(location, path, &table).map_err(io::Error::other)
         } else {
             Ok(())
@@ -148,7 +140,7 @@ impl Search<'_> {
         }
 
         let free = statvfs(SPOOL_FOLDER).map_or(0, |it| it.blocks_available() * it.fragment_size());
-        let mut content = content.take((free / 2).clamp(SPOOL_MEMORY_BYTES, SPOOL_BYTES_MAX));
+        let mut content = content.take((free / 2).max(SPOOL_MEMORY_BYTES));
         let mut spool = tempfile::spooled_tempfile_in(SPOOL_MEMORY_BYTES as usize, SPOOL_FOLDER);
         io::copy(&mut content, &mut spool)?;
         spool.rewind()?;
@@ -158,7 +150,7 @@ impl Search<'_> {
 
         let table = match spool.into_inner() {
             SpooledData::InMemory(bytes) => TableFile::Shared(Arc::new(bytes.into_inner())),
-            SpooledData::OnDisk(file) => TableFile::Shared(Arc::new(Timed(file, self.deadline))),
+            SpooledData::OnDisk(file) => TableFile::Shared(Arc::new(DiskTable(file))),
         };
         let result = self.rows.add(location, path, &table).map_err(io::Error::other);
         if content.limit() == 0 { Err(ErrorKind::FileTooLarge.into()) } else { result }
@@ -184,7 +176,6 @@ impl Search<'_> {
     fn note(&mut self, location: &str, result: io::Result<()>) {
         let reason = match result {
             Ok(()) => return,
-            Err(_) if in_time(self.deadline).is_err() => "no time left",
             Err(error) if error.kind() == ErrorKind::FileTooLarge => "too large",
             Err(_) => "unreadable",
         };
@@ -242,26 +233,14 @@ fn content_of(content: impl Read) -> io::Result<ContentRef> {
     ContentRef::from_chunks(&chunks, &mut Vec::new()).map_err(io::Error::other)
 }
 
-fn in_time(deadline: Instant) -> io::Result<()> {
-    if Instant::now() < deadline { Ok(()) } else { Err(ErrorKind::TimedOut.into()) }
-}
+struct DiskTable(File);
 
-/// A source whose reads fail after a deadline.
-struct Timed<T>(T, Instant);
-
-impl<T: Read> Read for Timed<T> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        in_time(self.1).and_then(|()| self.0.read(buffer))
-    }
-}
-
-impl TableBytes for Timed<File> {
+impl TableBytes for DiskTable {
     fn size(&self) -> u64 {
         self.0.metadata().map_or(0, |metadata| metadata.len())
     }
 
     fn read_at(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
-        in_time(self.1)?;
         let mut bytes = vec![0; self.size().saturating_sub(offset).min(length as u64) as usize];
         self.0.read_exact_at(&mut bytes, offset).map(|()| bytes)
     }

@@ -12,7 +12,7 @@ use crate::leaks::LocatedFiles;
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct TestFiles {
-    /// By content. Each starts with the name of the innermost folder, or the file, that is the whole test.
+    /// By content. Each starts with the name of the innermost folder that holds the whole test.
     names: BTreeMap<Digest, Vec<PathBuf>>,
     pub(super) sizes: BTreeSet<u64>,
 }
@@ -20,7 +20,7 @@ pub(super) struct TestFiles {
 impl TestFiles {
     pub(super) fn of(test: &LocatedFiles) -> Self {
         let paths = || test.keys().map(|(location, _)| Path::new(location));
-        let mut folders = paths().take(1).flat_map(Path::ancestors);
+        let mut folders = paths().take(1).flat_map(Path::ancestors).skip(1);
         let top = folders.find(|folder| paths().all(|path| path.starts_with(folder)));
         let outside = top.and_then(Path::parent).unwrap_or(Path::new(""));
 
@@ -44,7 +44,30 @@ impl TestFiles {
             let unpacked = (folders.split('/'))
                 .filter_map(|it| archive_stem(it).map_or(Some(it), |it| has_folder.then_some(it)));
             let path: PathBuf = unpacked.chain([file]).collect();
-            names.iter().any(|name| path.ends_with(name))
+            // A bare name is a file at the top of the repository, and says nothing of other folders.
+            names
+                .iter()
+                .any(|name| path == *name || name.iter().count() > 1 && path.ends_with(name))
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn file_of_the_same_name_in_another_folder_is_a_copy() {
+        let id = Digest::of(b"rows");
+        for (name, location, is_test) in [
+            ("rows.csv", "train/rows.csv", false),
+            ("rows.csv", "download.zip/rows.csv", true),
+            ("test/rows.csv", "dataset://learn/rows.csv", false),
+            ("test/rows.csv", "download.zip/all/test/rows.csv", true),
+        ] {
+            let names = [(id, vec![PathBuf::from(name)])].into();
+            let test = TestFiles { names, sizes: BTreeSet::new() };
+            assert_eq!(test.contains(location, id), is_test, "{name}, {location}");
+        }
     }
 }
