@@ -196,3 +196,30 @@ fn gate_searches_archives_and_mounts_but_does_not_ask_about_the_tests_own_downlo
     let output = run(&format!("mount:{}", mounted.path().display()), WAITS);
     assert!(output.contains("20 of the test's 50 rows, as in /"), "{output}");
 }
+
+#[test]
+fn test_is_told_from_its_copies_by_its_place_and_size_whatever_its_name() {
+    let cluster = Cluster::shared(BINARY);
+    let code = cluster.folder("code");
+    let table = |rows: std::ops::Range<u32>| {
+        format!("x,label\n{}", rows.map(|x| format!("{x},a\n")).collect::<String>())
+    };
+    let pipeline = PIPELINE
+        .replace("name: fit", "name: placed")
+        .replace(r#"{ from: "dataset://all@1", include: train/ }"#, "'file:a', more: 'file:b'")
+        .replace("TEST_DATA", "'file:b'");
+    write_files(&code, &[("runyard.yaml", &pipeline), ("labels.json", "[1]"), ("none", "")]);
+    write_files(&code, &[("b/rows.csv", &table(0..50))]);
+    let run = |name: &str, rows, exit_code| {
+        write_files(&code, &[(name, &table(rows))]);
+        let output = cluster.cli(&code, &["run", "--wait"]).exits(exit_code);
+        format!("{}{}", output.stdout, output.stderr)
+    };
+
+    run("a/all.csv", 50..500, 0);
+    let output = run("a/all.csv", 30..500, WAITS);
+    assert!(output.contains("20 of the test's 50 rows, as in a/all.csv"), "{output}");
+    write_files(&code, &[("a/all.csv", &table(50..500))]);
+    let output = run("a/rows.csv", 0..50, WAITS);
+    assert!(output.contains(LEAK), "{output}");
+}
