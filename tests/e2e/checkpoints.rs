@@ -283,9 +283,22 @@ stages:
 
 #[test]
 fn gang_worker_that_saves_no_checkpoint_resumes_with_its_outputs() {
+    resumes_with_every_workers_outputs(ONE_WORKER_SAVES);
+}
+
+#[test]
+fn gang_with_checkpoints_from_the_first_worker_resumes_with_all_outputs() {
+    // The second worker's own save would never be paired.
+    let pipeline = ONE_WORKER_SAVES
+        .replace("checkpoint: ckpt", "checkpoint: { path: ckpt, from: first }")
+        .replace("      fi\n", "      else echo state > ckpt/other.pt; fi\n");
+    resumes_with_every_workers_outputs(&pipeline);
+}
+
+fn resumes_with_every_workers_outputs(pipeline: &str) {
     let cluster = Cluster::builder(BINARY).start();
     let (folder, hold) = (cluster.folder("rows"), cluster.hold());
-    write_files(&folder, &[("runyard.yaml", &hold.named_in(ONE_WORKER_SAVES))]);
+    write_files(&folder, &[("runyard.yaml", &hold.named_in(pipeline))]);
     let run = begin(&cluster, &folder);
     wait_saved(&cluster, &run, 1, "step-1");
     hold.release();

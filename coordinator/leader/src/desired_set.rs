@@ -357,11 +357,12 @@ fn checkpoints(
     attempt: &Attempt,
     key: &WorkerKey,
 ) -> wire::Checkpoints {
-    let rank_saves = rule.from == Collect::All || key.rank == 0;
+    let rank_saves = rule.from != Collect::First || key.rank == 0;
     let mut message = wire::Checkpoints {
         path: rule.path.clone(),
         // 0 tells the worker to save no checkpoints.
         keep: if rank_saves { rule.keep } else { 0 },
+        omits_state: rule.from == Collect::Merged && key.rank > 0,
         signal: rule.signal.as_str().to_owned(),
         grace_ms: rule.grace.0,
         ..Default::default()

@@ -226,6 +226,7 @@ pub enum Collect {
     /// All workers. Two files with the same name are an error.
     All,
     /// All workers that have the output. Of two files with the same name, the earlier worker's counts.
+    /// For a checkpoint: worker 0's training state, and the outputs of all workers.
     Merged,
 }
 

@@ -28,6 +28,8 @@ pub(super) enum GangPosition {
     Alone,
     First,
     Secondary,
+    /// A secondary worker under `from: first`, whose training state is not saved.
+    OutputsOnly,
 }
 
 /// A consistent state of the directory that has a new checkpoint.
@@ -108,7 +110,7 @@ impl FolderTracker {
 
     /// Returns whether the stage has begun to write any training state.
     pub(super) fn has_written_state(&self) -> bool {
-        self.has_written_state
+        self.has_written_state && self.position != GangPosition::OutputsOnly
     }
 
     /// Returns the shortest recent time between saves outside step directories; 0 if unknown.
@@ -238,7 +240,20 @@ impl FolderTracker {
         due_ms: u64,
     ) -> FolderSnapshot {
         let (saved, none) = (&self.saved, BTreeSet::new());
-        let manifest = snapshot_contents(saved, &self.removed, scan, writer, &none, "", scan.at_ms);
+        let mut manifest =
+            snapshot_contents(saved, &self.removed, scan, writer, &none, "", scan.at_ms);
+        if self.position == GangPosition::OutputsOnly {
+            // The newest entry of all parts is restored, so this part must not touch the first worker's state.
+            let FolderManifest { mut files, mut copies, .. } = manifest;
+            files.retain(|path, _| {
+                let role = names::role(path, false);
+                step_group_of(path).is_empty()
+                    && matches!(role, FileRole::Log | FileRole::Auxiliary)
+            });
+            copies.retain(|path| files.contains_key(path));
+            manifest = FolderManifest { files, copies, ..FolderManifest::default() };
+            manifest.normalize();
+        }
         self.snapshot(scan, OUTPUTS_STEP.to_owned(), due_ms, manifest)
     }
 
@@ -259,6 +274,9 @@ impl FolderTracker {
 
     /// Groups the changed files by step directory, in order. Files outside any come first.
     fn changed_groups<'a>(&self, scan: &'a FolderScan) -> Vec<(&'a str, ChangedFiles<'a>)> {
+        if self.position == GangPosition::OutputsOnly {
+            return Vec::new();
+        }
         let mut groups: BTreeMap<&str, ChangedFiles<'_>> = BTreeMap::new();
         for (path, entry) in differing_files(scan, &self.saved.files) {
             let dir = step_group_of(path);

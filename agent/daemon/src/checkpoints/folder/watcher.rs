@@ -352,6 +352,7 @@ impl FolderWatcher {
             // Until when this worker is known to have written no training state; 0 if it has.
             status.unwritten_until_ms = match writer_state(ctx) {
                 _ if !is_unwritten => 0,
+                _ if gang_position(ctx) == GangPosition::OutputsOnly => u64::MAX,
                 WriterState::Finished => u64::MAX,
                 _ => rounded(self.planned_ms),
             };
@@ -402,6 +403,9 @@ fn gang_position(ctx: &CheckpointContext) -> GangPosition {
     match (spec.nnodes, spec.rank) {
         (0 | 1, _) => GangPosition::Alone,
         (_, 0) => GangPosition::First,
+        _ if spec.checkpoints.as_ref().is_some_and(|it| it.omits_state) => {
+            GangPosition::OutputsOnly
+        }
         _ => GangPosition::Secondary,
     }
 }

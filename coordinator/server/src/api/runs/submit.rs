@@ -335,6 +335,12 @@ pub(crate) fn validate_except_secrets(
         if !view.state.version_keeps_all_writes() {
             let merged = stage.outputs.values_mut().filter(|it| it.from == Collect::Merged);
             merged.for_each(|output| output.from = Collect::First);
+        } else if let Some(rule) = &mut stage.checkpoint
+            && rule.from == Collect::First
+            && stage.outputs.values().any(|output| output.from != Collect::First)
+        {
+            // The other workers must resume with their outputs too.
+            rule.from = Collect::Merged;
         }
         // A file without new keys must run before `cluster finalize`. Its gates then ask instead.
         if !view.state.version_has_strict_defaults() {

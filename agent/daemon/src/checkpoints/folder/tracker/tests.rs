@@ -321,6 +321,21 @@ fn unknown_step_directory_must_have_the_files_of_its_predecessor() {
 }
 
 #[test]
+fn part_with_only_outputs_neither_replaces_nor_removes_the_first_workers_state() {
+    let mut stage = Timeline::new(GangPosition::OutputsOnly);
+    for path in ["last.pt", "state.json", "step-1/a.pt", "step-2/config.json", "rows/1.csv"] {
+        stage.write(path);
+    }
+    stage.wait(3_000);
+    stage.remove("step-1");
+    stage.look(WriterState::Finished);
+    assert!(stage.snapshots.is_empty() && !stage.tracker.has_written_state());
+
+    let part = stage.tracker.plan_outputs_part(&stage.scan, WriterState::Finished, 1).manifest;
+    assert!(part.files.keys().eq(["rows/1.csv"]) && part.removed.is_empty(), "{part:?}");
+}
+
+#[test]
 fn random_state_alone_is_a_part_only_on_a_secondary_node() {
     for (position, steps) in [(GangPosition::First, 0), (GangPosition::Secondary, 2)] {
         let mut stage = Timeline::new(position);
