@@ -74,6 +74,8 @@ pub struct ObservedRun {
     pub reads: TaskReads,
     /// The files that the command created or changed outside its outputs, the largest first.
     pub written_files: Vec<String>,
+    /// For each archive that it unpacked, the written files that are its members or the archive itself.
+    pub unpacked: Vec<BTreeSet<String>>,
     /// The names of the declared outputs in which the command left files.
     pub filled_outputs: BTreeSet<String>,
     /// The paths of those outputs that are a single file.

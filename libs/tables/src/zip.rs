@@ -35,6 +35,11 @@ pub fn zip_members(archive: &[u8]) -> Result<BTreeMap<String, ZipMember<'_>>, Ta
 }
 
 impl ZipMember<'_> {
+    /// Returns the size of the contents, in bytes.
+    pub fn size(&self) -> u64 {
+        self.size as u64
+    }
+
     /// Returns the contents.
     ///
     /// # Errors

@@ -5,6 +5,7 @@ mod datasets;
 mod from_run;
 mod release;
 mod test_data;
+mod unpacked;
 
 use std::path::{Path, PathBuf};
 

@@ -14,6 +14,8 @@ use crate::release_options::ReleaseOptions;
 const REPORT_ENDINGS: [&str; 8] =
     [".png", ".jpg", ".jpeg", ".gif", ".svg", ".pdf", ".log", "mlflow.db"];
 const MLFLOW_STORE: &str = "mlruns";
+/// Each becomes a pattern in `exclude`, which takes at most 100.
+const UNPACKED_PATHS_MAX: usize = 80;
 
 /// Where the model comes from.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,6 +44,27 @@ pub(super) fn files_for_outputs(run: &ObservedRun, named: &[String]) -> Vec<Stri
         });
     }
     files
+}
+
+/// Removes the data that `run` unpacked from its written files, and returns the outermost paths that have
+/// nothing else. An archive with a part of the model is no data: it has a base model, or the run packed it.
+pub(super) fn remove_unpacked_data(run: &mut ObservedRun, named: &[String]) -> Vec<String> {
+    let named = Vec::from_iter(named.iter().map(|path| OutputMatcher::new(path)));
+    let is_model = |file: &String| is_model_file(file) || named.iter().any(|it| it.covers(file));
+    if !run.written_files.iter().any(is_model) {
+        return Vec::new();
+    }
+
+    let archives = run.unpacked.iter().filter(|files| !files.iter().any(is_model));
+    let data: BTreeSet<&String> = archives.flatten().collect();
+    let (data, others): (Vec<&String>, Vec<&String>) =
+        run.written_files.iter().partition(|file| data.contains(file));
+    let shared: BTreeSet<&str> = others.into_iter().flat_map(|file| prefixes(file)).collect();
+    let paths = data.into_iter().filter_map(|file| prefixes(file).find(|it| !shared.contains(it)));
+    let paths = BTreeSet::from_iter(paths).into_iter().take(UNPACKED_PATHS_MAX);
+    let paths: Vec<String> = paths.map(str::to_owned).collect();
+    run.written_files.retain(|file| !paths.iter().any(|path| is_within(file, path)));
+    paths
 }
 
 /// Joins the parts of each model in `paths`, and returns the model to judge. `declared` has the name

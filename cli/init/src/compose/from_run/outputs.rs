@@ -57,7 +57,15 @@ pub(super) fn declare(
     run.written_files
         .retain(|it| numbered_checkpoint(it).is_none_or(|it| !checkpoints.contains(it)));
     run.written_files = model::files_for_outputs(&run, &named);
+    let data = model::remove_unpacked_data(&mut run, &named);
     let run = &run;
+    if !data.is_empty() {
+        let names = summarize(&Vec::from_iter(data.iter().map(String::as_str)));
+        job.notes.push(format!(
+            "the model is without the unpacked {names}; if it needs them, name its folder with --model"
+        ));
+    }
+    let data = Vec::from_iter(data.iter().map(|it| (it, paths::without_dates(run, job, it))));
 
     let confirmed = confirmed_outputs(run, job);
     let declared =
@@ -85,7 +93,18 @@ pub(super) fn declare(
     let mut taken = BTreeSet::from_iter(taken.map(variable_suffix));
     let mut add = |name: &str, mut output: Value| {
         let path = output.as_str().or(output["path"].as_str()).unwrap_or_default().to_owned();
-        let excluded = checkpoints::exclusions(&path, &checkpoints);
+        let mut excluded = checkpoints::exclusions(&path, &checkpoints);
+        if !path.is_empty() && (name == "model" || output.get("type").is_some()) {
+            let (matcher, dir) = (OutputMatcher::new(&path), model::directory(run, &path));
+            for (data, pattern) in &data {
+                let is_beside =
+                    output["with-folder"] == true && path_in_folder(&dir, data).is_some();
+                if is_beside || matcher.covers(data) {
+                    let inner = pattern.strip_prefix(&format!("{dir}/")).unwrap_or(pattern);
+                    excluded.insert(format!("/{inner}"));
+                }
+            }
+        }
         if !excluded.is_empty() {
             output = if output.is_object() { output } else { json!({ "path": path }) };
             output["exclude"] = json!(excluded);

@@ -116,7 +116,7 @@ fn named_path(run: &ObservedRun, name: &str, files: &[&str], job: &mut Job) -> S
 }
 
 /// Returns `path` as a pattern in which each name with a date or a time may have another.
-fn without_dates(run: &ObservedRun, job: &Job, path: &str) -> String {
+pub(super) fn without_dates(run: &ObservedRun, job: &Job, path: &str) -> String {
     let names = prefixes(path).map(|prefix| {
         let name = escape(file_name(prefix));
         match numbered_name_globs(&name) {

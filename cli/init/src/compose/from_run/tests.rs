@@ -136,6 +136,23 @@ fn outputs_cover_the_next_runs_files_and_no_code() {
 }
 
 #[test]
+fn unpacked_data_is_no_part_of_the_model_but_a_base_model_is() {
+    for (code, own, unpacked, path, excluded) in [
+        ("", "m/a.pt", "m/pets.zip m/pets/1.png m/pets/2.png", "m", "/pets /pets.zip"),
+        ("m/net.py", "m/a.pt", "m/pets/1.png", "m/a.pt", "/pets"),
+        ("", "a.pt", "rows.csv pets/1.png", "a.pt", "/rows.csv"),
+        ("", "m/a.pt", "m/base/b.safetensors m/base/config.json", "m", ""),
+    ] {
+        let mut run = observed(code, &format!("{own} {unpacked}"));
+        run.unpacked = vec![strings(unpacked)];
+        let (_, stage, _) = generate(&run);
+        let model = &stage.outputs["model"];
+        assert_eq!((stage.outputs.len(), model.path.as_str()), (1, path), "{unpacked}");
+        assert_eq!(model.exclude.join(" "), excluded);
+    }
+}
+
+#[test]
 fn only_guesses_from_file_names_are_unconfirmed() {
     for (written, guesses) in [("loss.png", 0), ("net.pt", 1), ("net-7.pt", 2)] {
         let text = generate(&observed("", written)).0.text;

@@ -90,6 +90,7 @@ pub(super) async fn observe(env: &CommandContext, text: &str) -> Result<Observat
             ));
         }
     }
+    observed.unpacked = Box::pin(super::unpacked::find(&client, env, &observed, &written)).await;
     Ok(Observation { pipeline: run.pipeline, run: observed, written })
 }
 
