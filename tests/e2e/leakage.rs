@@ -198,7 +198,7 @@ fn gate_searches_archives_and_mounts_but_does_not_ask_about_the_tests_own_downlo
 }
 
 #[test]
-fn test_is_told_from_its_copies_by_its_place_and_size_whatever_its_name() {
+fn training_may_validate_on_the_test_but_not_read_a_copy_of_the_same_name() {
     let cluster = Cluster::shared(BINARY);
     let code = cluster.folder("code");
     let table = |rows: std::ops::Range<u32>| {
@@ -206,10 +206,10 @@ fn test_is_told_from_its_copies_by_its_place_and_size_whatever_its_name() {
     };
     let pipeline = PIPELINE
         .replace("name: fit", "name: placed")
-        .replace(r#"{ from: "dataset://all@1", include: train/ }"#, "'file:a', more: 'file:b'")
-        .replace("TEST_DATA", "'file:b'");
+        .replace(r#"{ from: "dataset://all@1", include: train/ }"#, "'file:a', val: 'file:test'")
+        .replace("TEST_DATA", "'file:test'");
     write_files(&code, &[("runyard.yaml", &pipeline), ("labels.json", "[1]"), ("none", "")]);
-    write_files(&code, &[("b/rows.csv", &table(0..50))]);
+    write_files(&code, &[("test/rows.csv", &table(0..50))]);
     let run = |name: &str, rows, exit_code| {
         write_files(&code, &[(name, &table(rows))]);
         let output = cluster.cli(&code, &["run", "--wait"]).exits(exit_code);

@@ -19,6 +19,7 @@ use runyard_state::entity::{ResolvedInput, Run, Task};
 use runyard_types::{Cause, StageName};
 
 use self::comparison::{Leak, LeakKind, find_leaks};
+pub(crate) use self::file_roles::is_held_out;
 use self::inputs::RunInputs;
 pub(crate) use self::training_reads::{HostData, LocatedFiles, ReadFiles, read_files};
 
@@ -180,8 +181,7 @@ fn file_leak(run_inputs: RunInputs<'_>, stage: &Stage, inputs: &[ResolvedInput])
         let mut sides = checks.iter().map(|(_, check)| check.sides());
         sides.any(|sides| sides.iter().all(|(_, side)| side.input.source.to_string() == source))
     };
-    let validates = |name: &str| training_reads::only_validates(run_inputs, stage, name);
-    let leaks = find_leaks(&test, &run_inputs.training_data(stage, inputs), &validates);
+    let leaks = find_leaks(&test, &run_inputs.training_data(stage, inputs));
     leaks
         .into_iter()
         .find(|leak| leak.kind == LeakKind::Certain || !has_checked_splits(&leak.training_source))

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use runyard_text::shorten;
 use runyard_types::Digest;
 
-use super::file_roles::location;
+use super::file_roles::is_held_out;
 
 /// Maximum length of a source in a message, in characters.
 const SOURCE_CHARS_MAX: usize = 80;
@@ -61,7 +61,7 @@ pub(super) enum LeakKind {
     Champion,
     /// Both stages take all of one source, which their code may split.
     SharedSource,
-    /// The training gets the test itself beside larger data, as it does to validate.
+    /// The training gets the test data under a name such as `val`.
     HeldOutInput,
 }
 
@@ -76,26 +76,19 @@ enum Containment {
     Split,
 }
 
-/// Returns the leaks from `training` into `test`, the worst first. `validates` says of a test's input
-/// whether the training has other data to learn from.
-pub(super) fn find_leaks(
-    test: &[DataInput],
-    training: &[DataInput],
-    validates: &dyn Fn(&str) -> bool,
-) -> Vec<Leak> {
+/// Returns the leaks from `training` into `test`, the worst first.
+pub(super) fn find_leaks(test: &[DataInput], training: &[DataInput]) -> Vec<Leak> {
     let mut pairs = Vec::new();
     let mut has_own_data = false;
     for test in test {
         let found = training.iter().filter_map(|train| Some((train, containment(test, train)?)));
         let found: Vec<_> = found.filter(|(_, kind)| *kind != Containment::Split).collect();
-        let is_held_out = found.iter().all(|(_, kind)| *kind == Containment::SameFiles)
-            && (found.is_empty() || test.name.as_deref().is_some_and(validates));
-        has_own_data |= is_held_out;
-        pairs.extend(found.into_iter().map(|(train, kind)| (test, train, kind, is_held_out)));
+        has_own_data |= found.iter().all(|(train, _)| train.is_held_out());
+        pairs.extend(found.into_iter().map(|(train, kind)| (test, train, kind)));
     }
 
-    let leaks = pairs.into_iter().filter_map(|(test, train, kind, is_held_out)| match kind {
-        _ if is_held_out => Some(held_out_input(test, train)),
+    let leaks = pairs.into_iter().filter_map(|(test, train, kind)| match kind {
+        _ if train.is_held_out() => Some(held_out_input(test, train)),
         // Beside data of its own, an evaluation may rightly share a corpus, or a folder of images.
         Containment::SameFiles if has_own_data => None,
         Containment::SameFiles if test.may_be_split && train.may_be_split => {
@@ -109,6 +102,10 @@ pub(super) fn find_leaks(
 }
 
 impl DataInput {
+    fn is_held_out(&self) -> bool {
+        self.name.as_deref().is_some_and(is_held_out)
+    }
+
     fn describe(&self) -> String {
         let source = shorten(&self.source, SOURCE_CHARS_MAX);
         match &self.name {
@@ -138,22 +135,16 @@ fn containment(test: &DataInput, train: &DataInput) -> Option<Containment> {
         && test.files.iter().all(|file| {
             training_paths[&file.content].iter().any(|path| is_same_path(path, &file.path))
         });
-    let is_renamed = |file: &DataFile| {
-        let name = folder_and_name(&test.source, &file.path);
-        training_paths[&file.content].iter().any(|it| folder_and_name(&train.source, it) != name)
-    };
+    let has_training_name =
+        |content: &Digest| training_paths[content].iter().any(|path| !is_held_out(path));
     Some(match (is_equal, are_same_files) {
         (true, true) => Containment::SameFiles,
         (true, false) => Containment::Copied,
-        (false, false) if train.is_direct && test.files.iter().all(is_renamed) => {
+        (false, false) if train.is_direct && contents.iter().all(has_training_name) => {
             Containment::Copied
         }
         (false, _) => Containment::Split,
     })
-}
-
-fn folder_and_name(source: &str, path: &str) -> Vec<String> {
-    location(source, path).rsplit('/').take(2).map(str::to_owned).collect()
 }
 
 /// Returns whether two sources are versions of one dataset, or one lies inside the other.

@@ -1,8 +1,6 @@
-//! Tells by their names which files are examples, and where a file is.
+//! Tells by their names which files are examples, and which are meant to be held out.
 //!
 //! Training and evaluation rightly share settings, vocabularies and weights.
-
-use std::path::Path;
 
 use runyard_tables::{FileKind, LeftOutReason};
 
@@ -11,6 +9,8 @@ const MEDIA_EXTENSIONS: &str = "bmp dcm flac gif jpeg jpg mp3 mp4 nii ogg png ti
 const PICKLE_EXTENSIONS: &str = "pickle pkl";
 /// Parts of the names of `.json` and `.txt` files that describe data or a model.
 const DESCRIPTION_WORDS: &str = "class config label merges meta param prompt schema token vocab";
+const HELD_OUT_WORDS: &str = "dev eval evaluation heldout holdout test testing testset val valid \
+    validation";
 
 /// What a file is to a stage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,18 +42,10 @@ pub(super) fn role_of(path: &str) -> FileRole {
     }
 }
 
-/// Returns where a file of `source` is: its path in the repository, or its address without a version.
-pub(super) fn location(source: &str, path: &str) -> String {
-    let base = match source.strip_prefix("file:") {
-        Some(base) => base.trim_start_matches("./"),
-        None => source.rsplit_once('@').map_or(source, |(unversioned, _)| unversioned),
-    };
-    match base.trim_end_matches('/') {
-        "" | "." => path.to_owned(),
-        // A source that is one file has only that file's name in its listing.
-        base if path.contains('.') && Path::new(base).ends_with(path) => base.to_owned(),
-        base => format!("{base}/{path}"),
-    }
+/// Returns whether a path or an input's name has a word such as `test` or `val`.
+pub(crate) fn is_held_out(name: &str) -> bool {
+    name.split(|character: char| !character.is_ascii_alphabetic())
+        .any(|word| has_word(HELD_OUT_WORDS, word))
 }
 
 fn has_word(words: &str, word: &str) -> bool {
@@ -76,16 +68,5 @@ mod tests {
         for path in ["model.safetensors", "scaler.pkl", "train.py"] {
             assert_eq!(role_of(path), FileRole::Unknown, "{path}");
         }
-    }
-
-    #[test]
-    fn file_has_one_location_through_every_source() {
-        for (source, path) in
-            [("file:.", "data/a.csv"), ("file:data/", "a.csv"), ("file:./data/a.csv", "a.csv")]
-        {
-            assert_eq!(location(source, path), "data/a.csv");
-        }
-        assert_eq!(location("dataset://d@latest", "a.csv"), location("dataset://d@3", "a.csv"));
-        assert_ne!(location("file:train", "cat/1.jpg"), location("file:test", "cat/1.jpg"));
     }
 }

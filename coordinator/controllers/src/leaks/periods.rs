@@ -7,9 +7,10 @@ use std::collections::BTreeSet;
 use runyard_leader::resolve::model_version;
 use runyard_pipeline::{Input, Risk, Source, Stage, StageKind, StageRole};
 use runyard_state::entity::{Ancestor, ModelVersion, Selection};
-use runyard_types::{DatasetName, StageName, TimestampMs};
+use runyard_types::{DatasetName, Name, StageName, TimestampMs};
 
 use super::comparison::{Leak, LeakKind};
+use super::file_roles::is_held_out;
 use super::inputs::RunInputs;
 use super::outcomes::SharedOutcomes;
 
@@ -48,24 +49,19 @@ impl RunInputs<'_> {
         let mut tests = Vec::new();
         for &(name, input) in &data {
             let direct = self.input_period(evaluation, input);
-            let upstream = self.periods_of(&(&self.stages_behind([input]) - &training_stages));
+            // A stage that serves both sides has the test's rows only under a name that says so.
+            let upstream = self.periods_of(&self.stages_behind([input]), |stage, name| {
+                !training_stages.contains(stage) || is_held_out(name)
+            });
             tests.extend(direct.into_iter().chain(upstream).map(|period| (name.as_str(), period)));
         }
         if tests.is_empty() {
-            tests.extend(data.iter().find_map(|&(name, input)| {
-                Some((name.as_str(), self.split_test(input, &training_stages)?))
-            }));
-        }
-        if tests.is_empty() {
-            return Vec::new();
+            let split =
+                |(name, input): &(&Name, &Input)| self.split_leak(name, input, &training_stages);
+            return Vec::from_iter(needs_gap.then(|| data.iter().find_map(split)).flatten());
         }
 
-        // Beside other rows, a training may read the test itself, to validate.
-        let mut candidate = self.periods_of(&training_stages);
-        let is_other = |period: &Period| tests.iter().all(|(_, test)| test.label != period.label);
-        if candidate.iter().any(is_other) {
-            candidate.retain(is_other);
-        }
+        let mut candidate = self.periods_of(&training_stages, |_, name| !is_held_out(name));
         let own_periods = candidate.len();
         let stages = self.run.pipeline.stages.iter();
         let trainers = stages.filter(|stage| training_stages.contains(&stage.name));
@@ -110,16 +106,19 @@ impl RunInputs<'_> {
         leaks
     }
 
-    /// Returns the newest rows that the stages behind both the model and the test's `input` read, if those
-    /// stages split a dataset by time.
-    fn split_test(self, input: &Input, training_stages: &BTreeSet<StageName>) -> Option<Period> {
-        let periods = self.periods_of(&(&self.stages_behind([input]) & training_stages));
-        let test = periods.iter().max_by_key(|period| period.oldest)?;
-        let window =
-            |it: &Period| it.selection.as_ref().map(|it| (it.selector.last, it.selector.skip_last));
-        let is_split =
-            periods.iter().any(|it| it.dataset == test.dataset && window(it) != window(test));
-        is_split.then(|| test.clone())
+    /// Returns the shared outcomes of the selections that the stages behind both the model and the test's
+    /// `input` read. Their names do not say which is the test, so the newest stands for it.
+    fn split_leak(
+        self,
+        name: &Name,
+        input: &Input,
+        training_stages: &BTreeSet<StageName>,
+    ) -> Option<Leak> {
+        let shared_stages = &self.stages_behind([input]) & training_stages;
+        let mut training = self.periods_of(&shared_stages, |_, _| true);
+        let test = training.iter().max_by_key(|period| period.oldest)?.clone();
+        training.retain(|period| !period.overlaps(&test));
+        self.outcome_leak(&[(name.as_str(), test)], &training, |it| it.describe())
     }
 
     fn outcome_leak<'p>(
@@ -166,16 +165,22 @@ impl RunInputs<'_> {
         &self.run.pipeline.lenders(&producers) | &producers
     }
 
-    /// Returns the periods of the inputs of `stages`.
-    fn periods_of(self, stages: &BTreeSet<StageName>) -> Vec<Period> {
+    /// Returns the periods of the inputs of `stages` that `counts` accepts by stage and name.
+    fn periods_of(
+        self,
+        stages: &BTreeSet<StageName>,
+        counts: impl Fn(&StageName, &str) -> bool,
+    ) -> Vec<Period> {
         let mut periods = Vec::new();
         for stage in self.run.pipeline.stages.iter().filter(|stage| stages.contains(&stage.name)) {
-            periods
-                .extend(stage.inputs.values().filter_map(|input| self.input_period(stage, input)));
+            let inputs = stage.inputs.iter().filter(|(name, _)| counts(&stage.name, name.as_str()));
+            periods.extend(inputs.filter_map(|(_, input)| self.input_period(stage, input)));
 
             let Some(reused) = self.run.policy.reused_stage(&stage.name) else { continue };
             let commands = reused.definitions.iter().filter(|it| it.role() != StageRole::BuiltIn);
-            let inputs = commands.flat_map(|it| &it.inputs);
+            let inputs = commands
+                .flat_map(|it| &it.inputs)
+                .filter(|(name, _)| counts(&stage.name, name.as_str()));
             let selectors = Vec::from_iter(inputs.filter_map(|(_, input)| input.rows));
             let selections = reused.made_from.iter().filter(
                 |it| matches!(it, Ancestor::Selection(it) if selectors.contains(&it.selector)),

@@ -7,13 +7,13 @@ use runyard_blobs::BlobStore;
 use runyard_blobs::tree::FileEntry;
 use runyard_leader::content_key::test_file_patterns;
 use runyard_leader::stage_spec::include_patterns;
-use runyard_pipeline::{IncludeFilter, Input, Source, Stage};
+use runyard_pipeline::{IncludeFilter, Input, Stage};
 use runyard_state::State;
 use runyard_state::entity::{ResolvedSource, Run, TaskState};
 use runyard_tables::TableFormat;
 use runyard_types::{Digest, OpenedFiles, StageName};
 
-use super::file_roles::{FileRole, location, role_of};
+use super::file_roles::{FileRole, is_held_out, role_of};
 use super::inputs::{LISTINGS_MAX, RunInputs};
 use super::overlap_stages;
 
@@ -47,17 +47,22 @@ pub(crate) fn read_files(
     evaluation: &Stage,
 ) -> ReadFiles {
     let inputs = RunInputs { store, state, run, compares_objects: false };
-    let trainers = trainers(inputs, evaluation);
+    let is_model = |name: &str| inputs.is_tested_model(evaluation, name);
+    let models = evaluation.inputs.iter().filter(|(name, _)| is_model(name.as_str()));
+    let trainers = with_lenders(run, models.map(|(_, input)| input));
     if trainers.is_empty() {
         return ReadFiles::default();
     }
 
-    let mut lister = Lister::new(inputs);
-    let read = lister.read_by_all(&trainers);
+    let snapshot = run.code_root.and_then(|root| store.listing(&run.project, root).ok());
+    let snapshot = snapshot.map(|tree| tree.files).unwrap_or_default();
+    let mut lister = Lister { inputs, snapshot, unlisted: BTreeSet::new() };
+    let stages = run.pipeline.user_stages().filter(|stage| trainers.contains(&stage.name));
+    let read: Vec<_> = stages.map(|stage| (&stage.name, lister.read_by(stage))).collect();
     let (test, makers) = lister.test(evaluation, &read);
 
     // The stage that splits the data has read the test data, of course.
-    let others = read.into_iter().filter(|(stage, _)| !makers.contains(&stage.name));
+    let others = read.into_iter().filter(|(name, _)| !makers.contains(*name));
     let mut training = Vec::from_iter(others.map(|(_, files)| files));
     for files in &mut training {
         files.retain(|key, _| !test.contains_key(key));
@@ -76,67 +81,6 @@ pub(crate) fn read_files(
         .filter(|data| !data.paths.is_empty() && !run.policy.is_fork())
         .collect();
     ReadFiles { test, training, on_hosts, unlisted: lister.unlisted }
-}
-
-/// Returns whether the training reads the input `name` of `evaluation` only beside larger data. Blocks.
-pub(super) fn only_validates(inputs: RunInputs<'_>, evaluation: &Stage, name: &str) -> bool {
-    let Some(input) = evaluation.inputs.get(name) else { return false };
-    let mut lister = Lister::new(inputs);
-    let read = lister.read_by_all(&trainers(inputs, evaluation));
-    is_set_aside(evaluation, &lister.input_files(evaluation, name, input), &read)
-}
-
-/// Returns whether stages have read some of `files`, and each of them also more examples of that kind.
-fn is_set_aside(evaluation: &Stage, files: &LocatedFiles, read: &[(&Stage, LocatedFiles)]) -> bool {
-    let has_tables = files.values().any(is_table);
-    let bytes =
-        |it: &FileEntry| if is_example(it) && is_table(it) == has_tables { it.size } else { 0 };
-    // The size of a mount or a stream is unknown.
-    let is_unlisted = |input: &Input| {
-        (input.streamed || matches!(input.source, Source::Mount { .. }))
-            && evaluation.inputs.values().all(|it| it.source != input.source)
-    };
-    let mut readers = read.iter().filter(|(_, it)| files.keys().any(|key| it.contains_key(key)));
-    readers.clone().next().is_some()
-        && readers.all(|(stage, it)| {
-            let others = it.iter().filter(|(key, _)| !files.contains_key(*key));
-            others.map(|(_, file)| bytes(file)).sum::<u64>()
-                > files.values().map(bytes).sum::<u64>()
-                || stage.inputs.values().any(is_unlisted)
-        })
-}
-
-/// Takes out of `files` what the training has also read: the code may take only one split of it, or share
-/// it as a corpus. Without examples of its own, the evaluation tests what the training has set aside.
-fn keep_test(evaluation: &Stage, files: &mut LocatedFiles, read: &[(&Stage, LocatedFiles)]) {
-    files.retain(|_, file| is_example(file));
-    let (shared, own): (LocatedFiles, LocatedFiles) = (std::mem::take(files).into_iter())
-        .partition(|(key, _)| read.iter().any(|(_, it)| it.contains_key(key)));
-    let (tables, others): (LocatedFiles, LocatedFiles) =
-        shared.into_iter().partition(|(_, file)| is_table(file));
-    let smallest: LocatedFiles =
-        tables.into_iter().min_by_key(|(_, file)| file.size).into_iter().collect();
-    for (group, has_own) in [(smallest, own.values().any(is_table)), (others, !own.is_empty())] {
-        if !has_own && is_set_aside(evaluation, &group, read) {
-            files.extend(group);
-        }
-    }
-    files.extend(own);
-}
-
-fn is_example(file: &FileEntry) -> bool {
-    role_of(file.path.as_str()) == FileRole::Examples
-}
-
-fn is_table(file: &FileEntry) -> bool {
-    TableFormat::of_path(file.path.as_str()).is_some()
-}
-
-/// Returns the stages from which the model under test comes.
-fn trainers(inputs: RunInputs<'_>, evaluation: &Stage) -> BTreeSet<StageName> {
-    let is_model = |name: &str| inputs.is_tested_model(evaluation, name);
-    let models = evaluation.inputs.iter().filter(|(name, _)| is_model(name.as_str()));
-    with_lenders(inputs.run, models.map(|(_, input)| input))
 }
 
 /// Returns the [`HostData::paths`] of `stage`.
@@ -182,29 +126,22 @@ struct Lister<'a> {
     unlisted: BTreeSet<String>,
 }
 
-impl<'a> Lister<'a> {
-    fn new(inputs: RunInputs<'a>) -> Self {
-        let RunInputs { store, run, .. } = inputs;
-        let snapshot = run.code_root.and_then(|root| store.listing(&run.project, root).ok());
-        let snapshot = snapshot.map(|tree| tree.files).unwrap_or_default();
-        Self { inputs, snapshot, unlisted: BTreeSet::new() }
-    }
-
-    fn read_by_all(&mut self, names: &BTreeSet<StageName>) -> Vec<(&'a Stage, LocatedFiles)> {
-        let run = self.inputs.run;
-        let stages = run.pipeline.user_stages().filter(|stage| names.contains(&stage.name));
-        stages.map(|stage| (stage, self.read_by(stage))).collect()
-    }
-
+impl Lister<'_> {
     /// Returns the test's files, and the stages that made them. `trained_on` is what each stage before
     /// the model has read.
     fn test(
         &mut self,
         evaluation: &Stage,
-        trained_on: &[(&Stage, LocatedFiles)],
+        trained_on: &[(&StageName, LocatedFiles)],
     ) -> (LocatedFiles, BTreeSet<StageName>) {
         let inputs = self.inputs;
         let from = evaluation.examples.as_ref().map(|examples| &examples.from);
+        // Otherwise the code may take only one split of the files, or share a corpus with the training.
+        let may_be_test = |key: &(String, Digest), file: &FileEntry| {
+            role_of(file.path.as_str()) == FileRole::Examples
+                && (is_held_out(&key.0) || trained_on.iter().all(|(_, it)| !it.contains_key(key)))
+        };
+
         let checks = overlap_stages(inputs.run, evaluation);
         let (mut test, mut sources, mut is_in_inputs) = (LocatedFiles::new(), Vec::new(), false);
         for (name, input) in &evaluation.inputs {
@@ -214,11 +151,10 @@ impl<'a> Lister<'a> {
             }
             let mut files = self.input_files(evaluation, name.as_str(), input);
             let place = input.place(name);
-            match from {
-                Some(from) => files
-                    .retain(|_, file| Path::new(&place).join(file.path.as_str()).starts_with(from)),
-                None => keep_test(evaluation, &mut files, trained_on),
-            }
+            files.retain(|key, file| match from {
+                Some(from) => Path::new(&place).join(file.path.as_str()).starts_with(from),
+                None => may_be_test(key, file),
+            });
             is_in_inputs |= !files.is_empty();
 
             // Captured rows are kept apart by their time, and an `overlap:` decides for its own test.
@@ -241,9 +177,7 @@ impl<'a> Lister<'a> {
                 self.snapshot_files(|it| TableFormat::of_path(it).is_some() && opened.contains(it))
             }
         };
-        if from.is_none() {
-            keep_test(evaluation, &mut files, trained_on);
-        }
+        files.retain(|key, file| from.is_some() || may_be_test(key, file));
         test.extend(files);
         (test, with_lenders(inputs.run, sources.into_iter()))
     }
@@ -312,4 +246,34 @@ fn locate<'a>(source: &str, files: impl Iterator<Item = &'a FileEntry>) -> Locat
     let located =
         |file: &FileEntry| ((location(source, file.path.as_str()), file.chunks.id), file.clone());
     files.filter(|file| file.size > 0).map(located).collect()
+}
+
+/// Returns where a file of `source` is: its path in the repository, or its address without a version.
+fn location(source: &str, path: &str) -> String {
+    let base = match source.strip_prefix("file:") {
+        Some(base) => base.trim_start_matches("./"),
+        None => source.rsplit_once('@').map_or(source, |(unversioned, _)| unversioned),
+    };
+    match base.trim_end_matches('/') {
+        "" | "." => path.to_owned(),
+        // A source that is one file has only that file's name in its listing.
+        base if path.contains('.') && Path::new(base).ends_with(path) => base.to_owned(),
+        base => format!("{base}/{path}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn file_has_one_location_through_every_source() {
+        for (source, path) in
+            [("file:.", "data/a.csv"), ("file:data/", "a.csv"), ("file:./data/a.csv", "a.csv")]
+        {
+            assert_eq!(location(source, path), "data/a.csv");
+        }
+        assert_eq!(location("dataset://d@latest", "a.csv"), location("dataset://d@3", "a.csv"));
+        assert_ne!(location("file:train", "cat/1.jpg"), location("file:test", "cat/1.jpg"));
+    }
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_blobs::BlobStore;
 use runyard_leader::stage_spec::include_patterns;
-use runyard_pipeline::{IncludeFilter, Source, Stage, StageKind};
+use runyard_pipeline::{IncludeFilter, Source, Stage};
 use runyard_state::State;
 use runyard_state::entity::{Ancestor, ModelVersion, ResolvedSource, Task};
 use runyard_tables::FileKind;
@@ -12,6 +12,7 @@ use runyard_types::{Digest, ProjectName};
 
 use super::files::{TRAINING_BUDGET, job_file, spread};
 use crate::gate::job::JobFile;
+use crate::leaks::is_held_out;
 
 /// The most inputs that are listed together. The outputs of a matrix are one input each.
 const INPUTS_MAX: usize = 64;
@@ -23,7 +24,7 @@ pub(super) struct TrainingInput {
     label: String,
     root: Digest,
     include: Vec<String>,
-    /// Whether an evaluation selects the same rows.
+    /// Whether the input has a name such as `test`.
     is_held_out: bool,
     /// Whether its captured rows have expired, although the store may still have them.
     is_expired: bool,
@@ -89,10 +90,7 @@ fn inputs_in_run(state: &State, version: &ModelVersion) -> Option<Vec<Vec<Traini
                 _ => input.declared_source.clone(),
             };
             let include = include_patterns(stage, &input.name).to_vec();
-            let evaluations =
-                run.pipeline.stages.iter().filter(|it| it.kind == StageKind::Evaluation);
-            let is_held_out = (evaluations.flat_map(|it| it.inputs.values()))
-                .any(|it| it.source == declared.source && it.rows == declared.rows);
+            let is_held_out = is_held_out(&input.name);
             Some(TrainingInput { label, root, include, is_held_out, is_expired, is_selection })
         });
         inputs.collect()
@@ -161,7 +159,8 @@ fn has_expired(state: &State, project: &ProjectName, data: &Ancestor) -> bool {
     }
 }
 
-/// Lists the tables of `inputs`. Reading the store blocks.
+/// Lists the tables of `inputs`, without those that are named like test data unless all are. Reading the
+/// store blocks.
 pub(super) fn list_tables(
     store: &BlobStore,
     project: &ProjectName,
@@ -186,15 +185,18 @@ pub(super) fn list_tables(
             let path = file.path.as_str();
             if file.size > 0 && FileKind::of_path(path).may_be_table() && filter.matches(path) {
                 let file = JobFile { name: format!("{number}/{path}"), ..job_file(file) };
-                tables.push((file, label));
+                tables.push((file, label, input.is_held_out || is_held_out(path)));
             }
         }
     }
+    if tables.iter().any(|(.., is_held_out)| !is_held_out) {
+        tables.retain(|(.., is_held_out)| !is_held_out);
+    }
 
     let count = tables.len();
-    let labels = tables.iter().map(|(file, label)| (file.name.clone(), (*label).clone()));
+    let labels = tables.iter().map(|(file, label, _)| (file.name.clone(), (*label).clone()));
     let labels = labels.collect();
-    let files = tables.into_iter().map(|(file, _)| file).collect();
+    let files = tables.into_iter().map(|(file, ..)| file).collect();
     let files = TRAINING_BUDGET.take(files, spread(count));
     if files.is_empty() && count > 0 {
         return Err(format!(

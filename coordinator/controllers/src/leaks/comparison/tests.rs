@@ -20,7 +20,7 @@ fn input(reader: &str, source: &str, files: &str) -> DataInput {
 }
 
 fn finding(test: &[DataInput], training: &[DataInput]) -> &'static str {
-    match find_leaks(test, training, &|name| name == "small").first().map(|leak| leak.kind) {
+    match find_leaks(test, training).first().map(|leak| leak.kind) {
         None => "nothing",
         Some(
             LeakKind::Certain
@@ -35,13 +35,9 @@ fn finding(test: &[DataInput], training: &[DataInput]) -> &'static str {
 
 #[test]
 fn validation_input_of_the_training_is_not_its_training_data() {
-    let test = input("eval", "file:b.csv*", "b.csv=b");
-    let val =
-        |source, files| DataInput { name: Some("val".to_owned()), ..input("train", source, files) };
-    let small = [DataInput { name: Some("small".to_owned()), ..test.clone() }];
-    assert_eq!(finding(&small, &[val("file:b.csv", "b.csv=b")]), "held out");
-    assert_eq!(finding(&small, &[val("file:c.csv", "c.csv=b")]), "certain");
-    assert_eq!(finding(&[test], &[val("file:b.csv", "b.csv=b")]), "certain");
+    let test = input("eval", "file:b.csv", "b.csv=b");
+    let val = DataInput { name: Some("val".to_owned()), ..input("train", "file:b.csv", "b.csv=b") };
+    assert_eq!(finding(&[test], &[input("train", "file:a.csv", "a.csv=a"), val]), "held out");
 }
 
 #[test]
@@ -61,9 +57,7 @@ fn copies_are_leaks_but_splits_are_not() {
         (("dataset://a@1*", "train/x.csv=a"), ("dataset://a@1", both), "nothing"),
         (("dataset://a@2", "1.csv=a 2.csv=b"), ("dataset://a@1*", "2.csv=b"), "nothing"),
         (("file:data", "1.csv=a new/2.csv=b"), ("file:data/new", "2.csv=b"), "nothing"),
-        (("dataset://a@1", both), ("file:test", "x.csv=b"), "nothing"),
-        (("dataset://a@1", both), ("file:x.csv", "x.csv=b"), "certain"),
-        (("dataset://a@1", "1.csv=a test.csv=b"), ("dataset://b@1", "test.csv=b"), "certain"),
+        (("dataset://a@1", both), ("file:x.csv", "x.csv=b"), "nothing"),
     ] {
         let found = finding(&[input("eval", test.0, test.1)], &[input("train", train.0, train.1)]);
         assert_eq!(found, expected, "{train:?}, {test:?}");
