@@ -33,8 +33,7 @@ pub fn looks_like_credentials(path: &str) -> bool {
                 || LAST_WORDS.split(' ').any(|known| stem.ends_with(known)))
 }
 
-/// Returns the value that replaces a withheld secret, if the installers read an index or its login from
-/// the variable `name`. Without it, they would look for that index's packages on a public one.
+/// Returns what replaces the withheld secret `name`, if a build would fall back to a public index without it.
 pub fn index_placeholder(name: &str) -> Option<String> {
     let prefixes = "PIP_INDEX PIP_EXTRA_INDEX UV_INDEX UV_EXTRA_INDEX UV_DEFAULT_INDEX POETRY_HTTP";
     prefixes.split(' ').any(|prefix| name.starts_with(prefix)).then(|| format!("{WITHHELD}@{name}"))

@@ -122,14 +122,10 @@ impl IndexSettings {
         }
     }
 
-    /// Returns the URLs of the indexes that are searched.
-    pub(super) fn urls(&self) -> impl Iterator<Item = &String> {
-        self.default.iter().chain(&self.extra).filter(move |_| !self.no_index)
-    }
-
-    /// Returns the URL of an index that refuses this build, because it lacks the credentials.
-    pub(super) fn unreadable_index(&self) -> Option<&str> {
-        self.urls().chain(&self.find_links).map(String::as_str).find(|url| lacks_credentials(url))
+    /// Returns the first URL of an index or `--find-links` page in use that `matches` accepts.
+    pub(super) fn find_url(&self, matches: impl Fn(&str) -> bool) -> Option<&str> {
+        let indexes = self.default.iter().chain(&self.extra).filter(|_| !self.no_index);
+        indexes.chain(&self.find_links).map(String::as_str).find(|url| matches(url))
     }
 
     /// Omits the unreadable extra indexes, at which uv would end its search.

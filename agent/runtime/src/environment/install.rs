@@ -10,7 +10,7 @@ use super::credentials::hide_git_login;
 use super::files::quoted;
 use super::indexes::{IndexSettings, split_index_options};
 use super::pip_config::PipConfig;
-use super::private_indexes::missing_credentials;
+use super::private_indexes::{lacks_credentials, missing_credentials};
 use super::step_runner::StepRunner;
 use super::variables::BuildVariables;
 use super::{EnvironmentError, EnvironmentSpec, PackageIndex};
@@ -203,7 +203,7 @@ for dir in sysconfig.get_config_var('WHEEL_PKG_DIR'), sysconfig.get_path('stdlib
             round,
         };
         // The installer's call refuses an unreadable index, which is the first thing to fix.
-        if call.is_hashed() || self.settings.unreadable_index().is_some() {
+        if call.is_hashed() || self.settings.find_url(lacks_credentials).is_some() {
             return self.run_installer(runner, &call, &self.settings);
         }
 
@@ -226,7 +226,7 @@ for dir in sysconfig.get_config_var('WHEEL_PKG_DIR'), sysconfig.get_path('stdlib
         call: &InstallCall<'_>,
         settings: &IndexSettings,
     ) -> Result<(), EnvironmentError> {
-        let refusal = settings.unreadable_index().map(missing_credentials);
+        let refusal = settings.find_url(lacks_credentials).map(missing_credentials);
         let hint = match refusal {
             Some(refusal) if !call.is_hashed() => return Err(refusal),
             refusal => refusal.map(|refusal| refusal.to_string()),

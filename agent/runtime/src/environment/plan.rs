@@ -170,12 +170,11 @@ impl BuildHost {
         let lines = lines.filter(|line| !line.trim_start().starts_with('#'));
         let mut words = lines.flat_map(|line| line.split([' ', '"', '\'']));
         let private = words.find(|word| word.contains("://") && credentials.is_private(word));
-
         let pip = PipConfig::load(variables, self.account());
         let indexes = IndexSettings::new(spec, variables, &pip, uses_uv);
-        let mut urls = indexes.urls().map(String::as_str).filter(|_| is_unlocked(spec));
-        let in_netrc = urls.find(|url| !url.contains('@') && credentials.is_in_netrc(url));
-        private.or(in_netrc).map_or(Ok(()), |url| Err(missing_credentials(url)))
+        let in_netrc = indexes.find_url(|url| !url.contains('@') && credentials.is_in_netrc(url));
+        let url = private.or(in_netrc.filter(|_| is_unlocked(spec)));
+        url.map_or(Ok(()), |url| Err(missing_credentials(url)))
     }
 
     /// Returns the index settings for requirements that are not locked.
