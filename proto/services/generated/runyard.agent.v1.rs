@@ -922,6 +922,9 @@ pub struct Checkpoints {
     /// the time of the newest checkpoint that waits for this worker's part; 0 if none does
     #[prost(uint64, tag = "1021")]
     pub outputs_due_ms: u64,
+    /// only the first worker's training state counts, so this worker saves only its outputs
+    #[prost(bool, tag = "1022")]
+    pub omits_state: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Python {
