@@ -223,3 +223,21 @@ fn training_may_validate_on_the_test_but_not_read_a_copy_of_the_same_name() {
     let output = run("a/rows.csv", 0..50, WAITS);
     assert!(output.contains(LEAK), "{output}");
 }
+
+#[test]
+fn splits_of_a_dataset_on_a_share_are_different_data() {
+    let cluster = Cluster::shared(BINARY);
+    let code = cluster.folder("code");
+    let share = tempfile::tempdir_in(cluster.hold().named_in("HOLD")).expect("a directory");
+    write_files(share.path(), &[("train/a.csv", "x\n1\n"), ("test/a.csv", "x\n2\n")]);
+    write_files(&code, &[("labels.json", "[1]"), ("none", "")]);
+    let location = format!("mount:{}", share.path().display());
+    cluster.cli(&code, &["datasets", "add", "all", &location, "--in-place"]).exits(0);
+
+    for (split, exit_code) in [("test", 0), ("train", WAITS)] {
+        let input = format!(r#"{{ from: "dataset://all@1", include: {split}/ }}"#);
+        write_files(&code, &[("runyard.yaml", &PIPELINE.replace("TEST_DATA", &input))]);
+        let output = cluster.cli(&code, &["run", "--wait"]).exits(exit_code).to_string();
+        assert_eq!(output.contains(LEAK), exit_code == WAITS, "{output}");
+    }
+}

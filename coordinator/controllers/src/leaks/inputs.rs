@@ -186,6 +186,8 @@ impl<'a> RunInputs<'a> {
             ResolvedSource::Mount { path, digest: hashes_contents, fingerprint, .. } => {
                 let content = fingerprint.filter(|_| *hashes_contents);
                 let content = content.unwrap_or_else(|| Digest::of(path.as_bytes()));
+                // The splits of a dataset in place are one mount.
+                let content = Digest::of(&encode(&(content, &declared.include)));
                 vec![DataFile { path: String::new(), content }]
             }
             ResolvedSource::Image(_) | ResolvedSource::Git { .. } => return None,
