@@ -73,6 +73,18 @@ impl TextMasker {
         String::from_utf8_lossy(&bytes).into_owned()
     }
 
+    /// Also masks the password of every URL, because an installer quotes the node's settings if it
+    /// cannot parse them.
+    pub(super) fn mask_output(&mut self, text: &str) -> String {
+        let mut masked = self.mask(text);
+        for login in Vec::from_iter(login_ranges(&masked)).into_iter().rev() {
+            if let Some(colon) = masked[login.clone()].find(':') {
+                masked.replace_range(login.start + colon + 1..login.end, "***");
+            }
+        }
+        masked
+    }
+
     /// Masks the secrets in the files below `folder` in which installers record a package's URL.
     /// They omit a password there, but not a token in the path or query. Follows no symlink.
     pub(super) fn mask_package_records(&mut self, folder: &Path) -> io::Result<()> {
@@ -196,6 +208,13 @@ mod tests {
         assert_eq!(masker.mask("x a+b/cdefg a%2Bb%2Fcdefg a+b"), "x *** *** a+b");
         let mut masker = TextMasker::new(Some(&secrets("https://ci:password1@host/simple")));
         assert_eq!(masker.mask("denied: password1"), "denied: ***");
+    }
+
+    #[test]
+    fn output_shows_no_password_of_the_node() {
+        let text = "bad URL 'https://ci:pw@a/simple' or ssh://git@b:22/c";
+        let masked = TextMasker::new(None).mask_output(text);
+        assert_eq!(masked, "bad URL 'https://ci:***@a/simple' or ssh://git@b:22/c");
     }
 
     #[test]

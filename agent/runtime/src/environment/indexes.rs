@@ -6,7 +6,7 @@
 
 use super::credentials::{percent_encoded, without_logins};
 use super::pip_config::PipConfig;
-use super::private_indexes::{IndexCredentials, host_of, lacks_credentials};
+use super::private_indexes::{IndexCredentials, PYTORCH_HOST, host_of, lacks_credentials};
 use super::variables::BuildVariables;
 use super::{EnvironmentError, EnvironmentSpec, PackageIndex, UvSources};
 use crate::workspace::variable_name;
@@ -15,8 +15,6 @@ use crate::workspace::variable_name;
 const FIRST_INDEX: &str = "first-index";
 /// uv's strategy that takes the best version from any index, as pip does.
 const BEST_MATCH: &str = "unsafe-best-match";
-/// The host of PyTorch's indexes. Only PyTorch publishes there, but also old copies of other packages.
-const PYTORCH_HOST: &str = "download.pytorch.org";
 /// The packages of which PyTorch's indexes have builds of their own.
 const PYTORCH_PACKAGES: &str = "torch torchvision torchaudio torchao torchcodec torchrec torchtext \
                                 xformers fbgemm-gpu triton triton-rocm triton-xpu pytorch-triton \

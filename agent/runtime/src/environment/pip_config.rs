@@ -100,7 +100,7 @@ fn section_entries(text: &str, section: &str) -> Vec<(String, String)> {
     let mut is_in_section = false;
     let mut entry_indent = None;
 
-    for raw in text.lines() {
+    for raw in text.split(['\r', '\n']) {
         let line = raw.trim();
         let indent = raw.len() - raw.trim_start().len();
         if line.is_empty() || line.starts_with(['#', ';']) {
@@ -129,6 +129,14 @@ fn option_name(name: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn lines_may_end_in_either_character() {
+        for end in ["\n", "\r\n", "\r"] {
+            let entries = section_entries(&format!("[global]{end}pre=1{end}"), "global");
+            assert_eq!(entries, [("pre".to_owned(), "1".to_owned())]);
+        }
+    }
 
     #[test]
     fn pip_options_follow_the_precedence_of_pip() {

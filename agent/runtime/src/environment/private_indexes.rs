@@ -17,10 +17,15 @@ use crate::account::Account;
 /// What precedes a token in a URL: a query, or the path of a conda token.
 const TOKEN_PREFIXES: [&str; 2] = ["?", "/t/"];
 
+/// The host of PyTorch's indexes. Only PyTorch publishes there, but also old copies of other packages.
+pub(super) const PYTORCH_HOST: &str = "download.pytorch.org";
+
 /// The credentials that the form of an index's URL does not show.
 #[derive(Default)]
 pub(super) struct IndexCredentials {
     netrc_hosts: Vec<String>,
+    /// Whether `.netrc` has a login for every other host.
+    has_default_login: bool,
     secrets: Vec<String>,
 }
 
@@ -36,12 +41,14 @@ impl IndexCredentials {
         let netrc = file.and_then(|file| read_config(&file, user)).unwrap_or_default();
         let lines = netrc.lines().filter(|line| !line.trim_start().starts_with('#'));
         let words = lines.flat_map(str::split_whitespace);
-        let machines = words.clone().zip(words.skip(1)).filter(|(word, _)| *word == "machine");
+        let mut pairs = words.clone().zip(words.skip(1));
+        let machines = pairs.clone().filter(|(word, _)| *word == "machine");
 
         let secrets = secrets.into_iter().flat_map(|secrets| &secrets.values);
         let secrets = secrets.map(|(_, value)| value.trim().to_owned());
         Self {
             netrc_hosts: machines.map(|(_, host)| host.replace('"', "")).collect(),
+            has_default_login: pairs.any(|pair| matches!(pair, ("default", "login" | "password"))),
             secrets: secrets.filter(|value| !value.is_empty()).collect(),
         }
     }
@@ -56,7 +63,10 @@ impl IndexCredentials {
     }
 
     pub(super) fn is_in_netrc(&self, url: &str) -> bool {
-        self.netrc_hosts.iter().any(|host| host.eq_ignore_ascii_case(host_of(url)))
+        let host = host_of(url);
+        let is_public = !url.starts_with("http") || ["pypi.org", PYTORCH_HOST].contains(&host);
+        self.netrc_hosts.iter().any(|it| it.eq_ignore_ascii_case(host))
+            || (self.has_default_login && !is_public)
     }
 
     /// Returns `text` with the placeholder for the credentials of each URL.
@@ -160,6 +170,11 @@ mod tests {
         let credentials = IndexCredentials::load(&variables, None, None);
         assert!(credentials.is_private("https://Corp:8443/simple"));
         assert!(!credentials.is_private("https://old/simple"));
+
+        std::fs::write(home.path().join(".netrc"), "default login ci").expect("written");
+        let credentials = IndexCredentials::load(&variables, None, None);
+        assert!(credentials.is_private("https://old/simple"));
+        assert!(!credentials.is_private("https://pypi.org/simple"));
     }
 
     #[test]

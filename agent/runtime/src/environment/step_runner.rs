@@ -60,13 +60,14 @@ impl StepRunner<'_> {
         }
 
         let (log, masker) = (&mut self.log, &mut self.masker);
-        let outcome = step::run(command, self.lock, &mut |line: &str| log(&masker.mask(line)))?;
+        let outcome =
+            step::run(command, self.lock, &mut |line: &str| log(&masker.mask_output(line)))?;
         let key = self.key.to_owned();
         let StepOutcome::Exited(status, tail) = outcome else {
             return Err(EnvironmentError::Cancelled { key });
         };
 
-        let tail = self.masker.mask(&tail);
+        let tail = self.masker.mask_output(&tail);
         if status.success() {
             return Ok(tail);
         }
