@@ -124,7 +124,8 @@ mod tests {
     fn memory_and_cpu_time_of_own_process_are_read() {
         let own = std::process::id();
         assert!(memory(own).resident_kib > 100);
-        assert!(cpu_seconds(own) >= own_cpu_seconds(own));
+        // In this order, because the time grows between the two readings.
+        assert!(own_cpu_seconds(own) <= cpu_seconds(own));
         assert_eq!(memory(u32::MAX).resident_kib, 0);
     }
 }
