@@ -43,7 +43,8 @@ schema_maps! {
         /// `production`.
         tier: Option<Tier>,
         /// Whether anyone may call the deployment without an API key. Labels from other hosts still
-        /// need one. Default: `false`, so a gateway that other hosts can reach asks for a key.
+        /// need one. Only `false` closes a deployment that is public. Default: a new deployment needs a
+        /// key at a gateway that other hosts can reach.
         public: Option<bool>,
         /// Fills in `run`, `ready` and, with an `image`, `port` for a well-known server. Explicit
         /// keys take precedence. Default: none.
