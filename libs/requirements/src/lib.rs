@@ -29,7 +29,7 @@ pub use spec::{
     CondaPackages, EnvironmentSpec, LockedPackage, PackageIndex, UvSources, normalize_package_name,
     requirement_name, variable_references,
 };
-pub use uv_settings::uv_toml_indexes;
+pub use uv_settings::{uv_toml_authenticated_urls, uv_toml_indexes};
 
 use reader::{Purpose, RequirementsReader};
 use requirement_lines::folder_of;

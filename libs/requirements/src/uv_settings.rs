@@ -206,6 +206,14 @@ impl UvSettings {
     }
 }
 
+/// Returns the URLs of the indexes for which a `uv.toml` demands a login, such as one from a keyring.
+pub fn uv_toml_authenticated_urls(uv_toml: &str) -> Vec<String> {
+    let table: Table = uv_toml.parse().unwrap_or_default();
+    let indexes = items(table.get("index")).filter_map(Value::as_table);
+    let indexes = indexes.filter(|index| text_of(index, "authenticate") == Some("always"));
+    indexes.map(|index| package_index(index).url).collect()
+}
+
 /// Returns the indexes that a `uv.toml` searches for every package.
 pub fn uv_toml_indexes(uv_toml: &str) -> UvSources {
     let table: Table = uv_toml.parse().unwrap_or_default();

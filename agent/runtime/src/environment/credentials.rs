@@ -77,9 +77,9 @@ impl TextMasker {
     /// cannot parse them.
     pub(super) fn mask_output(&mut self, text: &str) -> String {
         let mut masked = self.mask(text);
-        for login in Vec::from_iter(login_ranges(&masked)).into_iter().rev() {
-            if let Some(colon) = masked[login.clone()].find(':') {
-                masked.replace_range(login.start + colon + 1..login.end, "***");
+        for (start, _) in masked.clone().rmatch_indices("://") {
+            if let Some(password) = password_range(&masked, start + "://".len()) {
+                masked.replace_range(password, "***");
             }
         }
         masked
@@ -116,6 +116,18 @@ pub(crate) fn login_ranges(text: &str) -> impl Iterator<Item = Range<usize>> {
         let authority = text[scheme_end + 3..].split(['/', '"', ' ', '\n']).next()?;
         Some(scheme_end + 3..scheme_end + 3 + authority.rfind('@')?)
     })
+}
+
+/// Returns the position of the password in the URL whose scheme ends at `start`. It may have an
+/// unescaped `/`, unless that follows a port.
+fn password_range(text: &str, start: usize) -> Option<Range<usize>> {
+    let (user, rest) = text[start..].split(['"', ' ', '\n']).next()?.split_once(':')?;
+    let first = rest.find('@')?;
+    let length = first + rest[first..].split('/').next()?.rfind('@')?;
+    let has_port =
+        rest[..length].split_once('/').is_some_and(|(port, _)| port.parse::<u16>().is_ok());
+    let start = start + user.len() + 1;
+    (!has_port && !user.contains('/')).then_some(start..start + length)
 }
 
 /// Removes the user and password from each URL in `text`.
@@ -215,6 +227,9 @@ mod tests {
         let text = "bad URL 'https://ci:pw@a/simple' or ssh://git@b:22/c";
         let masked = TextMasker::new(None).mask_output(text);
         assert_eq!(masked, "bad URL 'https://ci:***@a/simple' or ssh://git@b:22/c");
+        let masked =
+            TextMasker::new(None).mask_output("https://ci:p/w@x@a/r@v1 https://b:8443/r@v1");
+        assert_eq!(masked, "https://ci:***@a/r@v1 https://b:8443/r@v1");
     }
 
     #[test]

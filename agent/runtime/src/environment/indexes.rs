@@ -149,15 +149,18 @@ impl IndexSettings {
         let configured = configured.iter().flat_map(|file| &file.indexes).chain(default);
         let configured = configured.map(|index| self.url_with_login(index, variables));
         let extra: Vec<_> = self.extra.iter().cloned().chain(configured).collect();
-        let (private, public): (Vec<_>, Vec<_>) =
+        let (mut private, public): (Vec<_>, Vec<_>) =
             extra.iter().chain(&self.default).partition(|url| credentials.is_private(url));
+        // An index that only a default login makes private may as well be a public mirror.
+        private.sort_by_key(|url| !credentials.has_own_login(url));
+        let may_be_open = private.iter().skip(1).any(|url| !credentials.has_own_login(url));
         let (pytorch, open): (Vec<_>, Vec<_>) =
             public.into_iter().partition(|url| url.contains(PYTORCH_HOST));
 
         let chosen = chosen_strategy(spec, variables);
         let is_waived = self.no_index || chosen.is_some_and(|strategy| strategy != FIRST_INDEX);
         let uses_pypi = self.default.is_none() && default.is_none();
-        let is_exposed = !is_waived && (uses_pypi || !open.is_empty());
+        let is_exposed = !is_waived && (uses_pypi || may_be_open || !open.is_empty());
         let Some(first) = private.first().filter(|_| is_exposed) else { return Ok(self.clone()) };
         if !uses_uv {
             return Err(EnvironmentError::PrivateIndex(format!(
@@ -420,6 +423,25 @@ mod tests {
                 unlocked(public, &[], uses_uv).expect("public"),
                 settings(&[], None, public)
             );
+        }
+    }
+
+    #[test]
+    fn default_login_does_not_let_a_mirror_replace_private_packages() {
+        let home = tempfile::tempdir().expect("a folder");
+        std::fs::write(home.path().join(".netrc"), "default login ci").expect("written");
+        let (spec, mut variables) = (EnvironmentSpec::default(), BuildVariables::default());
+        variables.set("HOME", home.path());
+        let credentials = IndexCredentials::load(&variables, None, None);
+        for (list, private) in [
+            ("-i http://mirror --extra-index-url http://corp", "http://corp"),
+            ("-i http://ci:pw@corp --extra-index-url http://mirror", "http://ci:pw@corp"),
+        ] {
+            let listed = settings(&[], None, list);
+            let found =
+                listed.for_unlocked(&spec, &variables, &[], &credentials, true).expect("uv");
+            assert_eq!(found.extra, [private]);
+            assert_eq!(found.strategy.as_deref(), Some(FIRST_INDEX));
         }
     }
 

@@ -149,7 +149,7 @@ impl BuildHost {
     }
 
     /// Refuses a fork's build if uv's files or conda's settings name a private index, or if an index's
-    /// login is in `.netrc`. Unlike pip's options, they cannot be passed on without the credentials.
+    /// login is on the node. Unlike pip's options, they cannot be passed on without the credentials.
     fn refuse_private_configuration(
         &self,
         spec: &EnvironmentSpec,
@@ -165,15 +165,16 @@ impl BuildHost {
             texts.extend(names.map(|name| variables.get(name).map(str::to_owned)));
         }
 
-        let credentials = IndexCredentials::load(variables, self.account(), None);
+        let credentials =
+            IndexCredentials::load(variables, self.account(), None).with_uv_files(&texts);
         let lines = texts.iter().flatten().flat_map(|text| text.lines());
         let lines = lines.filter(|line| !line.trim_start().starts_with('#'));
         let mut words = lines.flat_map(|line| line.split([' ', '"', '\'']));
         let private = words.find(|word| word.contains("://") && credentials.is_private(word));
         let pip = PipConfig::load(variables, self.account());
         let indexes = IndexSettings::new(spec, variables, &pip, uses_uv);
-        let in_netrc = indexes.find_url(|url| !url.contains('@') && credentials.is_in_netrc(url));
-        let url = private.or(in_netrc.filter(|_| is_unlocked(spec)));
+        let stored = indexes.find_url(|url| credentials.has_stored_login(url));
+        let url = private.or(stored.filter(|_| is_unlocked(spec)));
         url.map_or(Ok(()), |url| Err(missing_credentials(url)))
     }
 
@@ -187,6 +188,7 @@ impl BuildHost {
     ) -> Result<IndexSettings, EnvironmentError> {
         let credentials = IndexCredentials::load(variables, self.account(), self.secrets.as_ref());
         let files = if uses_uv { self.config_texts(spec, variables, uses_uv) } else { Vec::new() };
+        let credentials = credentials.with_uv_files(&files);
         let configured: Vec<_> = files.iter().flatten().map(|text| uv_toml_indexes(text)).collect();
         settings.for_unlocked(spec, variables, &configured, &credentials, uses_uv)
     }

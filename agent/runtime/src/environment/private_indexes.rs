@@ -6,6 +6,7 @@
 use std::ffi::OsString;
 use std::path::PathBuf;
 
+use runyard_requirements::uv_toml_authenticated_urls;
 use runyard_text::WITHHELD;
 
 use super::credentials::{is_credential_name, is_installer_variable};
@@ -23,8 +24,8 @@ pub(super) const PYTORCH_HOST: &str = "download.pytorch.org";
 /// The credentials that the form of an index's URL does not show.
 #[derive(Default)]
 pub(super) struct IndexCredentials {
-    netrc_hosts: Vec<String>,
-    /// Whether `.netrc` has a login for every other host.
+    login_hosts: Vec<String>,
+    /// Whether `.netrc` or pip's keyring may have a login for any other host.
     has_default_login: bool,
     secrets: Vec<String>,
 }
@@ -40,33 +41,50 @@ impl IndexCredentials {
         let file = file.or_else(|| variables.in_home(".netrc"));
         let netrc = file.and_then(|file| read_config(&file, user)).unwrap_or_default();
         let lines = netrc.lines().filter(|line| !line.trim_start().starts_with('#'));
-        let words = lines.flat_map(str::split_whitespace);
-        let mut pairs = words.clone().zip(words.skip(1));
-        let machines = pairs.clone().filter(|(word, _)| *word == "machine");
+        let words: Vec<_> = lines.flat_map(str::split_whitespace).collect();
+        let machines = words.windows(2).filter(|pair| pair[0] == "machine");
+        let has_default_entry = words.windows(3).any(|entry| {
+            matches!(entry, ["default", "login" | "password", value] if *value != "anonymous")
+        });
+        // The `subprocess` provider needs a user in the URL, which shows that the index is private.
+        let has_keyring =
+            PipConfig::load(variables, user).get("keyring-provider") == Some("import");
 
         let secrets = secrets.into_iter().flat_map(|secrets| &secrets.values);
         let secrets = secrets.map(|(_, value)| value.trim().to_owned());
         Self {
-            netrc_hosts: machines.map(|(_, host)| host.replace('"', "")).collect(),
-            has_default_login: pairs.any(|pair| matches!(pair, ("default", "login" | "password"))),
+            login_hosts: machines.map(|pair| pair[1].replace('"', "")).collect(),
+            has_default_login: has_default_entry || has_keyring,
             secrets: secrets.filter(|value| !value.is_empty()).collect(),
         }
     }
 
-    /// Returns whether the index at `url` has credentials, or lacks those that it should have.
+    /// Adds the indexes for which the `uv.toml` texts in `files` demand a login.
+    pub(super) fn with_uv_files(mut self, files: &[Option<String>]) -> Self {
+        let urls = files.iter().flatten().flat_map(|text| uv_toml_authenticated_urls(text));
+        self.login_hosts.extend(urls.map(|url| host_of(&url).to_owned()));
+        self
+    }
+
+    /// Returns whether the index at `url` may have credentials.
     pub(super) fn is_private(&self, url: &str) -> bool {
+        let is_public =
+            !url.starts_with("http") || ["pypi.org", PYTORCH_HOST].contains(&host_of(url));
+        self.has_own_login(url) || (self.has_default_login && !is_public)
+    }
+
+    /// Returns whether the index at `url` has credentials of its own, or lacks those that it should have.
+    pub(super) fn has_own_login(&self, url: &str) -> bool {
         let has_login = url.contains('@')
             || TOKEN_PREFIXES.iter().any(|prefix| url.contains(prefix))
-            || self.is_in_netrc(url)
+            || self.login_hosts.iter().any(|host| host.eq_ignore_ascii_case(host_of(url)))
             || self.secrets.iter().any(|secret| url.contains(secret.as_str()));
         lacks_credentials(url) || (has_login && url.contains("://") && !url.starts_with("file:"))
     }
 
-    pub(super) fn is_in_netrc(&self, url: &str) -> bool {
-        let host = host_of(url);
-        let is_public = !url.starts_with("http") || ["pypi.org", PYTORCH_HOST].contains(&host);
-        self.netrc_hosts.iter().any(|it| it.eq_ignore_ascii_case(host))
-            || (self.has_default_login && !is_public)
+    /// Returns whether the node may store a login for `url`, which the URL does not show.
+    pub(super) fn has_stored_login(&self, url: &str) -> bool {
+        !Self::default().is_private(url) && self.is_private(url)
     }
 
     /// Returns `text` with the placeholder for the credentials of each URL.
@@ -114,6 +132,8 @@ pub(super) fn withhold_from_host_process(variables: &mut BuildVariables, user: O
     PipConfig::load(variables, user).export(variables);
     withhold_from_variables(variables, &credentials);
     variables.set("PIP_CONFIG_FILE", "/dev/null");
+    variables.set("PIP_KEYRING_PROVIDER", "disabled");
+    variables.set("UV_KEYRING_PROVIDER", "disabled");
     variables.set("GIT_CONFIG_NOSYSTEM", "1");
     variables.set("GIT_SSH_COMMAND", "false");
 }
@@ -175,6 +195,32 @@ mod tests {
         let credentials = IndexCredentials::load(&variables, None, None);
         assert!(credentials.is_private("https://old/simple"));
         assert!(!credentials.is_private("https://pypi.org/simple"));
+
+        std::fs::write(home.path().join(".netrc"), "default login anonymous").expect("written");
+        assert!(!IndexCredentials::load(&variables, None, None).is_private("https://old/simple"));
+    }
+
+    #[test]
+    fn index_with_its_login_in_a_keyring_is_private() {
+        let file = "[[index]]\nurl = 'https://corp/s'\nauthenticate = 'always'\n\
+                    [[index]]\nurl = 'https://mirror/s'";
+        let credentials = IndexCredentials::default().with_uv_files(&[Some(file.into())]);
+        assert!(credentials.has_stored_login("https://corp/s"));
+        assert!(credentials.is_private("https://user@other/s"));
+        assert!(!credentials.is_private("https://mirror/s"));
+
+        let host = BuildVariables::from_pairs(&[
+            ("PIP_CONFIG_FILE", "/dev/null"),
+            ("PIP_KEYRING_PROVIDER", "import"),
+            ("PIP_EXTRA_INDEX_URL", "https://corp/s"),
+        ]);
+        let is_container = false;
+        let stage = without_index_credentials(host.0.into_iter().collect(), is_container, None);
+        let stage = BuildVariables(stage.into_iter().collect());
+        assert_eq!(stage.get("PIP_NO_INDEX"), Some("1"));
+        for name in ["PIP_KEYRING_PROVIDER", "UV_KEYRING_PROVIDER"] {
+            assert_eq!(stage.get(name), Some("disabled"), "{name}");
+        }
     }
 
     #[test]
