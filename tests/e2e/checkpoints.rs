@@ -288,10 +288,14 @@ fn gang_worker_that_saves_no_checkpoint_resumes_with_its_outputs() {
 
 #[test]
 fn gang_with_checkpoints_from_the_first_worker_resumes_with_all_outputs() {
-    // The second worker's own save would never be paired.
+    // The outputs are in the checkpoint directory, and the second worker's own save would never be paired.
     let pipeline = ONE_WORKER_SAVES
         .replace("checkpoint: ckpt", "checkpoint: { path: ckpt, from: first }")
-        .replace("      fi\n", "      else echo state > ckpt/other.pt; fi\n");
+        .replace("rows: out", "rows: ckpt")
+        .replace("cat out/*", "cat ckpt/preds_$NODE_RANK.*")
+        .replace("mkdir out && ", "")
+        .replace("out/$NODE_RANK", "ckpt/preds_$NODE_RANK.csv")
+        .replace("      fi\n", "      else mv ckpt/preds_1.csv ckpt/preds_1.npy; fi\n");
     resumes_with_every_workers_outputs(&pipeline);
 }
 

@@ -369,6 +369,10 @@ fn checkpoints(
     };
 
     let saved = attempt.checkpoints.iter().flat_map(|progress| &progress.saved);
+    if message.omits_state {
+        let newest = saved.clone().filter_map(|it| Some((it.saved_at.0, it.parts.get(&0)?.root)));
+        message.first_part = newest.max().map(|(_, root)| root.to_string()).unwrap_or_default();
+    }
     let waiting = saved.filter(|it| !it.is_complete && !it.parts.contains_key(&key.rank));
     message.outputs_due_ms = waiting.map(|it| it.saved_at.0).max().unwrap_or(0);
 

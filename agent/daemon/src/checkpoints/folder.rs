@@ -4,6 +4,7 @@
 mod capture;
 mod contents;
 mod cycle;
+mod first_state;
 mod integrity;
 mod manifest;
 mod names;

@@ -72,6 +72,12 @@ pub(super) struct FolderManifest {
     /// The files that this worker restored from another worker's part, and has not changed.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) copies: BTreeSet<String>,
+    /// Whether this is the part of a secondary worker under `from: first`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) omits_state: bool,
+    /// In such a part, the shapes of the entries that the first worker has written too.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) shared_shapes: BTreeSet<String>,
 }
 
 impl FolderManifest {
@@ -115,6 +121,7 @@ impl FolderManifest {
 
         if let Some((_, local_part)) = parts.last() {
             merged.patterns.clone_from(&local_part.patterns);
+            merged.shared_shapes.clone_from(&local_part.shared_shapes);
         }
         merged.normalize();
         (merged, sources)

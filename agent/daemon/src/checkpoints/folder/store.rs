@@ -16,6 +16,7 @@ use runyard_proto::agent::WorkerSpec;
 use runyard_transport::task::blocking;
 use runyard_types::Digest;
 
+use super::first_state::keep_own_files;
 use super::manifest::{FolderManifest, MANIFEST_FILE, SavedOutputs, ancestors, stored_output_path};
 use super::shards::{SelectedFiles, ShardRule};
 
@@ -61,13 +62,15 @@ pub(super) async fn load(
         trees.push(tree);
     }
 
+    // A worker continues its own outputs, and those of ranks that a smaller gang lacks.
+    let is_own = |rank: u32| rank % spec.nnodes.max(1) == spec.rank;
+    keep_own_files(&mut parts, is_own);
     let content = |index: usize, path: &str| Some(trees[index].file(&relative(path).ok()?)?.chunks);
     let SelectedFiles { mut manifest, mut sources, conflict } = shards.select(&parts, content);
 
-    // A worker continues its own outputs, and those of ranks that a smaller gang lacks. For equal
-    // paths, the lowest rank wins.
+    // For equal paths, the lowest rank wins.
     let mut outputs: Vec<_> = parts.iter().map(|(_, part)| &part.outputs).enumerate().collect();
-    outputs.retain(|(_, saved)| saved.rank % spec.nnodes.max(1) == spec.rank);
+    outputs.retain(|(_, saved)| is_own(saved.rank));
     outputs.sort_by_key(|(_, saved)| std::cmp::Reverse(saved.rank));
     for (index, saved) in outputs {
         sources.extend(saved.files.keys().map(|path| (stored_output_path(path), index)));

@@ -240,20 +240,13 @@ impl FolderTracker {
         due_ms: u64,
     ) -> FolderSnapshot {
         let (saved, none) = (&self.saved, BTreeSet::new());
+        let omits_state = self.position == GangPosition::OutputsOnly;
+        // If no save can follow, a step directory counts however new it is.
+        let until_ms = if omits_state { u64::MAX } else { scan.at_ms };
         let mut manifest =
-            snapshot_contents(saved, &self.removed, scan, writer, &none, "", scan.at_ms);
-        if self.position == GangPosition::OutputsOnly {
-            // The newest entry of all parts is restored, so this part must not touch the first worker's state.
-            let FolderManifest { mut files, mut copies, .. } = manifest;
-            files.retain(|path, _| {
-                let role = names::role(path, false);
-                step_group_of(path).is_empty()
-                    && matches!(role, FileRole::Log | FileRole::Auxiliary)
-            });
-            copies.retain(|path| files.contains_key(path));
-            manifest = FolderManifest { files, copies, ..FolderManifest::default() };
-            manifest.normalize();
-        }
+            snapshot_contents(saved, &self.removed, scan, writer, &none, "", until_ms);
+        manifest.omits_state = omits_state;
+        manifest.shared_shapes.clone_from(&saved.shared_shapes);
         self.snapshot(scan, OUTPUTS_STEP.to_owned(), due_ms, manifest)
     }
 

@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use super::RestoredSnapshot;
 use super::capture::CapturedSnapshot;
+use super::first_state::omit_state;
 use super::manifest::FolderManifest;
 use super::outputs::{self, FileVersions, OutputSource};
 use super::scan::{FolderScan, FolderScanner};
@@ -244,8 +245,14 @@ impl FolderWatcher {
     async fn upload(
         &mut self,
         ctx: &Arc<CheckpointContext>,
-        snapshot: FolderSnapshot,
+        mut snapshot: FolderSnapshot,
     ) -> Result<bool, WorkerFailure> {
+        if snapshot.manifest.omits_state {
+            let first = Box::pin(first_workers_paths(ctx)).await.unwrap_or_default();
+            omit_state(&mut snapshot.manifest, first.iter().map(RelPath::as_str));
+            snapshot.changed.retain(|path, _| snapshot.manifest.files.contains_key(path));
+        }
+
         let step = snapshot.step.clone();
         let saved_ms = snapshot.saved_ms;
         let scanner = self.scanner.clone();
@@ -381,6 +388,13 @@ pub(crate) fn restored_paths(worker_dir: &Path, spec: &WorkerSpec) -> BTreeSet<S
     let inner = files.into_keys().chain(links.into_keys());
     let inner = inner.map(|path| Path::new(dir.as_str()).join(path).display().to_string());
     inner.chain(outputs.files.into_keys()).chain(outputs.links.into_keys()).collect()
+}
+
+/// Lists the files of the first worker's newest part. Without them, this worker only uploads more.
+async fn first_workers_paths(ctx: &CheckpointContext) -> Option<Vec<RelPath>> {
+    let root = Digest::parse(&ctx.spec().checkpoints.as_ref()?.first_part).ok()?;
+    let listing = ctx.blobs.downloader("the first worker's checkpoint").listing(root).await.ok()?;
+    Some(listing.files.into_iter().map(|file| file.path).collect())
 }
 
 /// Completes a snapshot with the worker's outputs. Blocks.

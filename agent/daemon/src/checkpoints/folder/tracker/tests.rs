@@ -321,9 +321,9 @@ fn unknown_step_directory_must_have_the_files_of_its_predecessor() {
 }
 
 #[test]
-fn part_with_only_outputs_neither_replaces_nor_removes_the_first_workers_state() {
+fn worker_without_state_makes_no_checkpoint_and_offers_files_of_any_name() {
     let mut stage = Timeline::new(GangPosition::OutputsOnly);
-    for path in ["last.pt", "state.json", "step-1/a.pt", "step-2/config.json", "rows/1.csv"] {
+    for path in ["preds_rank1.npy", "step-1/a.pt", "step-2/scores.json"] {
         stage.write(path);
     }
     stage.wait(3_000);
@@ -332,7 +332,8 @@ fn part_with_only_outputs_neither_replaces_nor_removes_the_first_workers_state()
     assert!(stage.snapshots.is_empty() && !stage.tracker.has_written_state());
 
     let part = stage.tracker.plan_outputs_part(&stage.scan, WriterState::Finished, 1).manifest;
-    assert!(part.files.keys().eq(["rows/1.csv"]) && part.removed.is_empty(), "{part:?}");
+    let paths = ["preds_rank1.npy", "step-2/scores.json"];
+    assert!(part.files.keys().eq(paths) && part.omits_state, "{part:?}");
 }
 
 #[test]
