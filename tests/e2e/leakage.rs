@@ -225,19 +225,37 @@ fn training_may_validate_on_the_test_but_not_read_a_copy_of_the_same_name() {
 }
 
 #[test]
-fn splits_of_a_dataset_on_a_share_are_different_data() {
+fn dataset_on_a_share_is_searched_and_its_splits_are_different_data() {
     let cluster = Cluster::shared(BINARY);
     let code = cluster.folder("code");
     let share = tempfile::tempdir_in(cluster.hold().named_in("HOLD")).expect("a directory");
-    write_files(share.path(), &[("train/a.csv", "x\n1\n"), ("test/a.csv", "x\n2\n")]);
+    let table = |rows: std::ops::Range<u32>| {
+        format!("x,label\n{}", rows.map(|x| format!("{x},a\n")).collect::<String>())
+    };
+    for (path, rows) in [("test/a.csv", 0..50), ("train/a.csv", 50..200), ("more/a.csv", 30..200)] {
+        write_files(share.path(), &[(path, &table(rows))]);
+    }
+    write_files(&code, &[("test.csv", &table(0..50))]);
     write_files(&code, &[("labels.json", "[1]"), ("none", "")]);
     let location = format!("mount:{}", share.path().display());
     cluster.cli(&code, &["datasets", "add", "all", &location, "--in-place"]).exits(0);
 
-    for (split, exit_code) in [("test", 0), ("train", WAITS)] {
-        let input = format!(r#"{{ from: "dataset://all@1", include: {split}/ }}"#);
-        write_files(&code, &[("runyard.yaml", &PIPELINE.replace("TEST_DATA", &input))]);
+    // The version does not list this copy.
+    write_files(share.path(), &[("train/later.csv", &table(0..50))]);
+
+    let split = |include: &str| format!(r#"{{ from: "dataset://all@1", include: "{include}" }}"#);
+    let rows = "20 of the test's 50 rows, as in /";
+    for (train, test, finding) in [
+        ("train/", split("test/"), None),
+        ("train/", split("train/"), Some(LEAK)),
+        ("**", split("test/**"), Some("has the same content as")),
+        ("more/", split("test/"), Some(rows)),
+        ("more/", "'file:test.csv'".to_owned(), Some(rows)),
+    ] {
+        let pipeline = PIPELINE.replace("include: train/", &format!("include: \"{train}\""));
+        write_files(&code, &[("runyard.yaml", &pipeline.replace("TEST_DATA", &test))]);
+        let exit_code = if finding.is_some() { WAITS } else { 0 };
         let output = cluster.cli(&code, &["run", "--wait"]).exits(exit_code).to_string();
-        assert_eq!(output.contains(LEAK), exit_code == WAITS, "{output}");
+        assert!(finding.is_none_or(|text| output.contains(text)), "{train}, {test}: {output}");
     }
 }

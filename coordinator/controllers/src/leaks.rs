@@ -19,9 +19,9 @@ use runyard_state::entity::{ResolvedInput, Run, Task};
 use runyard_types::{Cause, StageName};
 
 use self::comparison::{Leak, LeakKind, find_leaks};
-pub(crate) use self::file_roles::is_held_out;
+pub(crate) use self::file_roles::{FileRole, is_held_out, role_of};
 use self::inputs::RunInputs;
-pub(crate) use self::training_reads::{HostData, LocatedFiles, ReadFiles, read_files};
+pub(crate) use self::training_reads::{HostData, HostPath, LocatedFiles, ReadFiles, read_files};
 
 /// Returns whether a stage with captured rows can start. It waits for the run's other selections, because
 /// only the selected rows show whether a training leaves a gap before its test.

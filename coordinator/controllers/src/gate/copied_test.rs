@@ -55,11 +55,13 @@ pub(super) async fn find(
             // The snapshot's opens are observed, and its files are located by their paths alone.
             read.retain(|(at, id), file| at == file.path.as_str() || !test.contains(at, *id));
         }
-        (files.training.iter().find_map(|read| copied_files(&test, read)), files)
+        let found = files.training.iter().find_map(|read| copied_files(&test, read.keys()));
+        (found.or_else(|| copied_objects(&files)), files)
     };
-    let (mut found, ReadFiles { test, training, on_hosts, mut unlisted }) =
+    let (mut found, ReadFiles { test, training, on_hosts, mut unlisted, .. }) =
         read_store(&ctx.store, list).await?;
-    if test.is_empty() && evaluation.examples.is_none() {
+    let is_test_on_host = on_hosts.iter().any(|data| !data.test_mounts.is_empty());
+    if found.is_none() && test.is_empty() && !is_test_on_host && evaluation.examples.is_none() {
         return Ok(None);
     }
     for read in &training {
@@ -69,7 +71,7 @@ pub(super) async fn find(
         }
     }
     for data in &on_hosts {
-        if found.is_none() && !test.is_empty() {
+        if found.is_none() && (is_test_on_host || !test.is_empty()) {
             let job = test_job(&test, evaluation, &mut unlisted);
             found = Box::pin(copies_on_host(ctx, current, job, data, &mut unlisted)).await?;
         }
@@ -97,9 +99,19 @@ pub(super) async fn find(
 /// The copies, and what they are copies of.
 type Finding = (Copies, String);
 
-fn copied_files(test: &TestFiles, training: &LocatedFiles) -> Option<Finding> {
+/// Of a streamed input, only the manifest is known.
+fn copied_objects(files: &ReadFiles) -> Option<Finding> {
+    let mut test = TestFiles::default();
+    test.add(files.test_objects.iter());
+    copied_files(&test, files.streamed.iter().filter(|(at, id)| !test.contains(at, *id)))
+}
+
+fn copied_files<'a>(
+    test: &TestFiles,
+    training: impl Iterator<Item = &'a (String, Digest)>,
+) -> Option<Finding> {
     let mut counter = test.counter();
-    training.keys().for_each(|(location, id)| counter.add(*id, location));
+    training.for_each(|(location, id)| counter.add(*id, location));
     file_finding(counter)
 }
 
@@ -127,8 +139,8 @@ fn test_job(
         }
     }
     let (test, columns) = (TestFiles::of(test), test_columns(evaluation));
-    let (stored, paths, test_paths) = Default::default();
-    (SearchJob { test, test_tables, columns, stored, paths, test_paths }, contents)
+    let (stored, paths, test_mounts, test_paths) = Default::default();
+    (SearchJob { test, test_tables, columns, stored, paths, test_mounts, test_paths }, contents)
 }
 
 fn is_table(path: &str) -> bool {
@@ -177,4 +189,19 @@ fn test_columns(evaluation: &Stage) -> TestColumns {
     };
     let id = if let ExampleId::Column(name) = &columns.id { Some(name.clone()) } else { None };
     TestColumns { id, filter: columns.filter.clone() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn streamed_object_is_a_copy_unless_it_is_the_test_itself() {
+        let object = |at: &str| vec![(at.to_owned(), Digest::of(b"etag"))];
+        for (streamed, is_copy) in [("s3://b/train/7.tar", true), ("s3://b/test/0.tar", false)] {
+            let (test_objects, streamed) = (object("s3://b/test/0.tar"), object(streamed));
+            let files = ReadFiles { test_objects, streamed, ..ReadFiles::default() };
+            assert_eq!(copied_objects(&files).is_some(), is_copy);
+        }
+    }
 }

@@ -5,6 +5,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use runyard_pipeline::IncludeFilter;
 use runyard_text::shorten;
 use runyard_types::Digest;
 
@@ -30,6 +31,33 @@ pub(super) struct DataInput {
     /// The stages of the run that made it, directly or not.
     pub(super) made_by: BTreeSet<String>,
     pub(super) files: Vec<DataFile>,
+    /// What the reader takes of a mount, which is one entry in `files`.
+    pub(super) mount_part: MountPart,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct MountPart {
+    pub(super) include: Vec<String>,
+    /// The selected examples, if a manifest lists them.
+    pub(super) paths: Option<Vec<String>>,
+}
+
+impl MountPart {
+    /// Returns whether this part has all of `other`. Without a manifest, the patterns stand for paths.
+    fn contains(&self, other: &Self) -> bool {
+        let Ok(filter) = IncludeFilter::new(&self.include) else { return true };
+        let has_pattern = |pattern: &String| {
+            let rest = if pattern.ends_with('/') { "*" } else { "" };
+            pattern.starts_with('!')
+                || self.include.contains(pattern)
+                || filter.matches(&format!("{pattern}{rest}"))
+        };
+        match &other.paths {
+            Some(paths) => paths.iter().all(|path| filter.matches(path)),
+            None if other.include.is_empty() => filter.matches("*"),
+            None => other.include.iter().all(has_pattern),
+        }
+    }
 }
 
 #[derive(Debug, Clone)]
@@ -126,7 +154,9 @@ fn containment(test: &DataInput, train: &DataInput) -> Option<Containment> {
         training_paths.entry(file.content).or_default().push(&file.path);
     }
     let contents: BTreeSet<Digest> = test.files.iter().map(|file| file.content).collect();
-    if !contents.iter().all(|content| training_paths.contains_key(content)) {
+    if !contents.iter().all(|content| training_paths.contains_key(content))
+        || !train.mount_part.contains(&test.mount_part)
+    {
         return None;
     }
 

@@ -14,7 +14,7 @@ const HELD_OUT_WORDS: &str = "dev eval evaluation heldout holdout test testing t
 
 /// What a file is to a stage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum FileRole {
+pub(crate) enum FileRole {
     Examples,
     /// A document, a setting, or a file that a tool keeps beside the data.
     Description,
@@ -22,7 +22,7 @@ pub(super) enum FileRole {
     Unknown,
 }
 
-pub(super) fn role_of(path: &str) -> FileRole {
+pub(crate) fn role_of(path: &str) -> FileRole {
     let name = path.rsplit('/').next().unwrap_or_default().to_ascii_lowercase();
     let (stem, extension) = name.rsplit_once('.').unwrap_or((&name, ""));
     let describes = matches!(extension, "json" | "txt")

@@ -14,7 +14,7 @@ use runyard_state::State;
 use runyard_state::entity::{Ancestor, ResolvedInput, ResolvedSource, Run};
 use runyard_types::{Digest, StageName, encode};
 
-use super::comparison::{DataFile, DataInput};
+use super::comparison::{DataFile, DataInput, MountPart};
 use super::file_roles::{FileRole, role_of};
 
 /// Maximum number of trees that are listed for each side. The outputs of a matrix are one tree each.
@@ -123,6 +123,7 @@ impl<'a> RunInputs<'a> {
                 may_be_split: true,
                 is_direct: false,
                 made_by: BTreeSet::new(),
+                mount_part: MountPart::default(),
             })
         });
         data.collect()
@@ -175,6 +176,7 @@ impl<'a> RunInputs<'a> {
     /// Returns `None` if the input is not data, or if its listing is no longer stored.
     fn list(self, stage: &Stage, input: &ResolvedInput) -> Option<DataInput> {
         let (name, declared) = stage.inputs.get_key_value(input.name.as_str())?;
+        let mut mount_part = MountPart::default();
         let files = match &input.source {
             _ if self.compares_objects => self.list_objects(stage, declared)?,
             _ if declared.streamed => return None,
@@ -186,8 +188,10 @@ impl<'a> RunInputs<'a> {
             ResolvedSource::Mount { path, digest: hashes_contents, fingerprint, .. } => {
                 let content = fingerprint.filter(|_| *hashes_contents);
                 let content = content.unwrap_or_else(|| Digest::of(path.as_bytes()));
-                // The splits of a dataset in place are one mount.
-                let content = Digest::of(&encode(&(content, &declared.include)));
+                let listed = self.list_objects(stage, declared);
+                mount_part.paths =
+                    listed.map(|files| files.into_iter().map(|it| it.path).collect());
+                mount_part.include.clone_from(&declared.include);
                 vec![DataFile { path: String::new(), content }]
             }
             ResolvedSource::Image(_) | ResolvedSource::Git { .. } => return None,
@@ -207,11 +211,12 @@ impl<'a> RunInputs<'a> {
             is_direct: true,
             made_by: made_by.iter().map(ToString::to_string).collect(),
             files,
+            mount_part,
         })
     }
 
     /// Lists the pinned objects of a remote or in-place input that may hold examples.
-    fn list_objects(self, stage: &Stage, input: &Input) -> Option<Vec<DataFile>> {
+    pub(super) fn list_objects(self, stage: &Stage, input: &Input) -> Option<Vec<DataFile>> {
         let mut objects = pinned_objects(self.store, (self.state, self.run, stage), input)?;
         objects.retain(|object| match role_of(&object.path) {
             FileRole::Description => false,

@@ -6,12 +6,14 @@ use std::path::Path;
 use runyard_blobs::BlobStore;
 use runyard_blobs::tree::FileEntry;
 use runyard_leader::content_key::test_file_patterns;
+use runyard_leader::preparation::pinned_objects;
 use runyard_leader::stage_spec::include_patterns;
 use runyard_pipeline::{IncludeFilter, Input, Stage};
 use runyard_state::State;
 use runyard_state::entity::{ResolvedSource, Run, TaskState};
 use runyard_tables::TableFormat;
 use runyard_types::{Digest, OpenedFiles, StageName};
+use serde::{Deserialize, Serialize};
 
 use super::file_roles::{FileRole, is_held_out, role_of};
 use super::inputs::{LISTINGS_MAX, RunInputs};
@@ -27,6 +29,9 @@ pub(crate) struct ReadFiles {
     /// the rows that one stage passes to the next would look like rows that repeat by chance.
     pub(crate) training: Vec<LocatedFiles>,
     pub(crate) on_hosts: Vec<HostData>,
+    /// The pinned objects of the test, and those that the training streams, by location and ETag or hash.
+    pub(crate) test_objects: Vec<(String, Digest)>,
+    pub(crate) streamed: Vec<(String, Digest)>,
     /// Describes the data that could not be listed.
     pub(crate) unlisted: BTreeSet<String>,
 }
@@ -34,10 +39,23 @@ pub(crate) struct ReadFiles {
 /// What a stage has read on its host, which only an agent can list.
 pub(crate) struct HostData {
     pub(crate) stage: StageName,
-    /// Each path with its `include:` patterns, by its entry in [`ReadFiles::unlisted`].
-    pub(crate) paths: BTreeMap<String, (String, Vec<String>)>,
+    /// Each path by its entry in [`ReadFiles::unlisted`].
+    pub(crate) paths: BTreeMap<String, HostPath>,
+    /// The evaluation's mounts that hold the test, by the same key.
+    pub(crate) test_mounts: BTreeMap<String, HostPath>,
     /// What the evaluation has read on its host.
     pub(crate) test_paths: Vec<String>,
+}
+
+/// A file or folder on a host, and the files that a stage takes of it.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct HostPath {
+    pub(crate) root: String,
+    pub(crate) include: Vec<String>,
+    /// The files of a version in place, unless its manifest is too large. The share may have gained others.
+    pub(crate) listed: Option<Vec<String>>,
+    /// The part of it that `examples:` names, relative to the root.
+    pub(crate) examples: Option<String>,
 }
 
 /// Lists both sides for `evaluation`. Blocks.
@@ -56,7 +74,8 @@ pub(crate) fn read_files(
 
     let snapshot = run.code_root.and_then(|root| store.listing(&run.project, root).ok());
     let snapshot = snapshot.map(|tree| tree.files).unwrap_or_default();
-    let mut lister = Lister { inputs, snapshot, unlisted: BTreeSet::new() };
+    let mut lister =
+        Lister { inputs, snapshot, found: ReadFiles::default(), test_mounts: BTreeMap::new() };
     let stages = run.pipeline.user_stages().filter(|stage| trainers.contains(&stage.name));
     let read: Vec<_> = stages.map(|stage| (&stage.name, lister.read_by(stage))).collect();
     let (test, makers) = lister.test(evaluation, &read);
@@ -68,42 +87,82 @@ pub(crate) fn read_files(
         files.retain(|key, _| !test.contains_key(key));
     }
 
-    let of_test = host_paths(inputs, evaluation).into_values();
-    let test_paths: Vec<_> = of_test.map(|(path, _)| path).collect();
-    let on_hosts = (run.pipeline.user_stages())
-        .filter(|stage| trainers.contains(&stage.name) && !makers.contains(&stage.name))
-        .map(|stage| HostData {
-            stage: stage.name.clone(),
-            paths: host_paths(inputs, stage),
-            test_paths: test_paths.clone(),
-        })
+    let Lister { mut found, test_mounts, .. } = lister;
+    let mut stored = training.iter().flat_map(LocatedFiles::values);
+    if !test_mounts.is_empty() && stored.any(|it| role_of(it.path.as_str()) == FileRole::Examples) {
+        found.unlisted.insert("the stored training data (the test is on a host)".to_owned());
+    }
+
+    let test_paths: Vec<_> =
+        host_paths(inputs, evaluation).into_values().map(|it| it.root).collect();
+    let stages = run.pipeline.user_stages();
+    for stage in stages.filter(|it| trainers.contains(&it.name) && !makers.contains(&it.name)) {
+        for (name, _) in stage.inputs.iter().filter(|(_, input)| input.streamed) {
+            found.streamed.extend(objects(inputs, stage, name.as_str(), |_| true));
+        }
+        let paths = host_paths(inputs, stage);
         // A fork chooses its test, and so could probe the data with it.
-        .filter(|data| !data.paths.is_empty() && !run.policy.is_fork())
-        .collect();
-    ReadFiles { test, training, on_hosts, unlisted: lister.unlisted }
+        if !paths.is_empty() && !run.policy.is_fork() {
+            let (test_mounts, test_paths) = (test_mounts.clone(), test_paths.clone());
+            found.on_hosts.push(HostData {
+                stage: stage.name.clone(),
+                paths,
+                test_mounts,
+                test_paths,
+            });
+        }
+    }
+    ReadFiles { test, training, ..found }
 }
 
 /// Returns the [`HostData::paths`] of `stage`.
-fn host_paths(inputs: RunInputs<'_>, stage: &Stage) -> BTreeMap<String, (String, Vec<String>)> {
+fn host_paths(inputs: RunInputs<'_>, stage: &Stage) -> BTreeMap<String, HostPath> {
     let RunInputs { state, run, .. } = inputs;
     let mut paths = BTreeMap::new();
     for task in state.stage_tasks(&run.project, &run.name, &stage.name) {
         let read = task.result.reads.iter().flat_map(|reads| reads.host.keys());
         // The root stands for unknown paths.
         for path in read.filter(|path| *path != "/") {
-            paths.insert(host_note(run, path), (path.clone(), Vec::new()));
+            paths.insert(
+                host_note(run, path),
+                HostPath { root: path.clone(), ..HostPath::default() },
+            );
         }
     }
-    for input in inputs.inputs_read(stage) {
-        // Of a version in place, only the listed files count.
-        if let ResolvedSource::Mount { path, listing: None, .. } = &input.source
-            && inputs.may_be_data(stage, &input.name)
-        {
-            let include = include_patterns(stage, &input.name).to_vec();
-            paths.insert(input_note(stage, &input.name), (path.clone(), include));
-        }
+    for name in stage.inputs.keys().map(|name| name.as_str()) {
+        paths.extend(mount_of(inputs, stage, name).map(|mount| (input_note(stage, name), mount)));
     }
     paths
+}
+
+/// Returns what `stage` takes of its input `name`, if that is data in a mount or in place on a share.
+fn mount_of(inputs: RunInputs<'_>, stage: &Stage, name: &str) -> Option<HostPath> {
+    let RunInputs { store, state, run, .. } = inputs;
+    let input =
+        inputs.inputs_read(stage).find(|it| it.name == name && inputs.may_be_data(stage, name))?;
+    let ResolvedSource::Mount { path, .. } = &input.source else { return None };
+    let listed = pinned_objects(store, (state, run, stage), stage.inputs.get(name)?);
+    Some(HostPath {
+        root: path.clone(),
+        include: include_patterns(stage, name).to_vec(),
+        listed: listed.map(|files| files.into_iter().map(|file| file.path).collect()),
+        examples: None,
+    })
+}
+
+/// Locates the pinned objects of the input `name` that have a wanted path, unless it is a model.
+fn objects(
+    inputs: RunInputs<'_>,
+    stage: &Stage,
+    name: &str,
+    is_wanted: impl Fn(&str) -> bool,
+) -> Vec<(String, Digest)> {
+    let Some(input) = stage.inputs.get(name).filter(|_| inputs.may_be_data(stage, name)) else {
+        return Vec::new();
+    };
+    let (files, source) = (inputs.list_objects(stage, input), input.source.to_string());
+    let wanted = files.into_iter().flatten().filter(|file| is_wanted(&file.path));
+    wanted.map(|file| (location(&source, &file.path), file.content)).collect()
 }
 
 fn host_note(run: &Run, path: &str) -> String {
@@ -123,7 +182,8 @@ fn with_lenders<'a>(run: &Run, inputs: impl Iterator<Item = &'a Input>) -> BTree
 struct Lister<'a> {
     inputs: RunInputs<'a>,
     snapshot: Vec<FileEntry>,
-    unlisted: BTreeSet<String>,
+    found: ReadFiles,
+    test_mounts: BTreeMap<String, HostPath>,
 }
 
 impl Lister<'_> {
@@ -151,17 +211,29 @@ impl Lister<'_> {
             }
             let mut files = self.input_files(evaluation, name.as_str(), input);
             let place = input.place(name);
-            files.retain(|key, file| match from {
-                Some(from) => Path::new(&place).join(file.path.as_str()).starts_with(from),
-                None => may_be_test(key, file),
+            let is_example =
+                |path: &str| from.is_none_or(|it| Path::new(&place).join(path).starts_with(it));
+            files.retain(|key, file| {
+                is_example(file.path.as_str()) && (from.is_some() || may_be_test(key, file))
             });
             is_in_inputs |= !files.is_empty();
 
             // Captured rows are kept apart by their time, and an `overlap:` decides for its own test.
             let is_checked = checks.iter().any(|(_, it)| it.test.input.source == input.source);
-            if !files.is_empty() && input.rows.is_none() && !is_checked {
-                test.extend(files);
-                sources.push(input);
+            if input.rows.is_some() || is_checked {
+                continue;
+            }
+            sources.extend((!files.is_empty()).then_some(input));
+            test.extend(files);
+            self.found.test_objects.extend(objects(inputs, evaluation, name.as_str(), is_example));
+
+            let inside = from.and_then(|from| Path::new(from).strip_prefix(&place).ok());
+            if (inside.is_some() || is_example(""))
+                && let Some(mut mount) = mount_of(inputs, evaluation, name.as_str())
+            {
+                mount.examples =
+                    from.map(|_| inside.unwrap_or(Path::new("")).display().to_string());
+                self.test_mounts.insert(input_note(evaluation, name.as_str()), mount);
             }
         }
 
@@ -203,11 +275,12 @@ impl Lister<'_> {
             if let Some(files) = reads.and_then(|reads| reads.files.as_ref()) {
                 opened.0.extend(files.0.iter().cloned());
             } else if !self.snapshot.is_empty() {
-                self.unlisted
+                self.found
+                    .unlisted
                     .insert(format!("the files that {} opened (not observed)", stage.name));
             }
             let on_host = reads.into_iter().flat_map(|reads| reads.host.keys());
-            self.unlisted.extend(on_host.map(|path| host_note(run, path)));
+            self.found.unlisted.extend(on_host.map(|path| host_note(run, path)));
         }
         opened
     }
@@ -232,7 +305,7 @@ impl Lister<'_> {
             };
             let filter = IncludeFilter::new(include_patterns(stage, name)).ok();
             let Some((tree, filter)) = tree.zip(filter) else {
-                self.unlisted.insert(input_note(stage, name));
+                self.found.unlisted.insert(input_note(stage, name));
                 continue;
             };
             let selected = tree.files.iter().filter(|file| filter.matches(file.path.as_str()));

@@ -33,6 +33,7 @@ pub(super) async fn copies_on_host(
     unlisted: &mut BTreeSet<String>,
 ) -> Result<Option<Finding>, Status> {
     (job.paths, job.test_paths) = (data.paths.values().cloned().collect(), data.test_paths.clone());
+    job.test_mounts = data.test_mounts.values().cloned().collect();
     let Ok(header) = job_header(&job, contents.len()) else { return Ok(None) };
 
     let (project, _guard) = (current.run.project.clone(), ctx.store.guard_against_collection());
@@ -40,7 +41,7 @@ pub(super) async fn copies_on_host(
     let Some(root) = read_store(&ctx.store, put).await? else { return Ok(None) };
     let asking = Box::pin(ask(ctx, current, &data.stage, root));
     let Some((found, left_out)) = asking.await? else { return Ok(None) };
-    unlisted.retain(|note| !data.paths.contains_key(note));
+    unlisted.retain(|note| !data.paths.contains_key(note) && !data.test_mounts.contains_key(note));
     unlisted.extend(left_out);
     Ok(found)
 }

@@ -21,8 +21,9 @@ use tempfile::SpooledData;
 
 use super::archive::{archive_stem, for_each_member};
 use super::test_files::TestFiles;
-use super::{Finding, file_finding};
+use super::{Finding, TEST_TABLE_BYTES_MAX, file_finding};
 use crate::gate::job::{read_exactly, read_job};
+use crate::leaks::{FileRole, HostPath, is_held_out, role_of};
 
 /// Limit on the files that are listed on a host, so that the list fits in the child's memory.
 const FILES_MAX: usize = 5_000_000;
@@ -30,12 +31,17 @@ const FILES_MAX: usize = 5_000_000;
 const DEPTH_MAX: usize = 3;
 /// The note shows fewer.
 const UNLISTED_MAX: usize = 10;
+/// Each of a test's tables on a host stays open, and a process may commonly open 1,024 files.
+const HOST_TABLES_MAX: usize = 900;
 /// Reading a table needs random access, so one from a stream is first copied: to memory, or else to disk.
 const SPOOL_MEMORY_BYTES: u64 = 128 << 20;
 const SPOOL_FOLDER: &str = "/var/tmp";
 
 /// A file's location, its path in its source, and its size.
 pub(super) type JobFile = (String, String, u64);
+
+/// The path in its source and the size of each file, by its location.
+type HostFiles = BTreeMap<String, (String, u64)>;
 
 /// The contents of `test_tables` and then of `stored` follow it in the child's input.
 #[derive(Serialize, Deserialize)]
@@ -45,8 +51,10 @@ pub(super) struct SearchJob {
     pub(super) columns: TestColumns,
     /// The training's tables, and then its archives.
     pub(super) stored: Vec<JobFile>,
-    /// What the training has read on its host, each with its `include:` patterns.
-    pub(super) paths: Vec<(String, Vec<String>)>,
+    /// What the training has read on its host.
+    pub(super) paths: Vec<HostPath>,
+    /// The evaluation's mounts, which hold further files of the test.
+    pub(super) test_mounts: Vec<HostPath>,
     /// What the evaluation has read on its host.
     pub(super) test_paths: Vec<String>,
 }
@@ -56,9 +64,21 @@ pub(in crate::gate) type SearchAnswer = (Option<Finding>, BTreeSet<String>);
 
 /// Fails if the job has paths, and this host has none of them.
 pub(in crate::gate) fn search(mut input: impl Read) -> Result<SearchAnswer, String> {
-    let job: SearchJob = read_job(&mut input)?;
+    let mut job: SearchJob = read_job(&mut input)?;
+    let mut unlisted = BTreeSet::new();
+    let mut on_host = list_host_files(&job.paths, &job.test_paths, &mut unlisted);
+    let host_tables = add_host_test(&mut job, &mut on_host, &mut unlisted);
+
     let (files, rows) = (job.test.counter(), RowSearch::new(job.columns.clone()));
-    let mut search = Search { job: &job, files, rows, unlisted: BTreeSet::new() };
+    let has_test_rows = !job.test_tables.is_empty() || !host_tables.is_empty();
+    let mut search = Search { job: &job, files, rows, has_test_rows, unlisted };
+    for (location, path, _) in &host_tables {
+        let result = File::open(location).and_then(|file| {
+            let table = TableFile::Shared(Arc::new(DiskTable(file)));
+            search.rows.add_test(path, table).map_err(io::Error::other)
+        });
+        search.note(location, result);
+    }
     for (location, path, size) in &job.test_tables {
         let table = TableFile::Shared(Arc::new(read_exactly(&mut input, *size as usize)?));
         let result = search.rows.add_test(path, table).map_err(io::Error::other);
@@ -66,10 +86,11 @@ pub(in crate::gate) fn search(mut input: impl Read) -> Result<SearchAnswer, Stri
     }
 
     let is_on_host = !job.paths.is_empty();
-    if is_on_host && !job.paths.iter().any(|(path, _)| Path::new(path).exists()) {
+    if is_on_host && !job.paths.iter().any(|path| Path::new(&path.root).exists()) {
         return Err("the node lacks the data".to_owned());
     }
-    let files = if is_on_host { search.list_host_files() } else { job.stored.clone() };
+    let on_host = on_host.into_iter().map(|(location, (path, size))| (location, path, size));
+    let files: Vec<JobFile> = on_host.chain(job.stored.iter().cloned()).collect();
 
     // Counted together, an archive and its unpacked files would look like data that repeats by chance.
     for is_archive in [false, true] {
@@ -98,6 +119,7 @@ struct Search<'a> {
     job: &'a SearchJob,
     files: CopyCounter<Digest>,
     rows: RowSearch,
+    has_test_rows: bool,
     unlisted: BTreeSet<String>,
 }
 
@@ -169,7 +191,7 @@ impl Search<'_> {
     }
 
     fn wants_rows(&self, path: &str) -> bool {
-        !self.job.test_tables.is_empty() && TableFormat::of_path(path).is_some()
+        self.has_test_rows && TableFormat::of_path(path).is_some()
     }
 
     /// Leaves out the error's text, which may quote the data.
@@ -183,44 +205,105 @@ impl Search<'_> {
             self.unlisted.insert(format!("{location} ({reason})"));
         }
     }
+}
 
-    /// Lists each file once, without the files and subfolders that the evaluation has read.
-    fn list_host_files(&mut self) -> Vec<JobFile> {
-        let (job, mut files) = (self.job, BTreeMap::new());
-        for (root, include) in &job.paths {
-            let filter = IncludeFilter::new(include).ok();
-            let mut pending = vec![PathBuf::from(root)];
-            let mut visit = |path: &Path, pending: &mut Vec<PathBuf>| {
-                let metadata = fs_err::metadata(path).ok()?;
-                let is_root = path == Path::new(root);
-                let is_test = job.test_paths.iter().any(|test| path == Path::new(test));
-                if metadata.is_dir() && (is_root || !is_test && !path.is_symlink()) {
-                    for entry in fs_err::read_dir(path).ok()? {
-                        pending.push(entry.ok()?.path());
-                    }
-                    return Some(());
+/// Adds the files of the evaluation's mounts to the job's test, and takes them out of `training`.
+/// Returns the tables among them.
+fn add_host_test(
+    job: &mut SearchJob,
+    training: &mut HostFiles,
+    unlisted: &mut BTreeSet<String>,
+) -> Vec<JobFile> {
+    let (mut tables, mut bytes) = (Vec::new(), 0);
+    for mount in &job.test_mounts {
+        let is_all_held_out =
+            mount.root.trim_end_matches('/').rsplit('/').next().is_some_and(is_held_out);
+        let mut files = Vec::new();
+        for (location, (path, size)) in list_host_files(std::slice::from_ref(mount), &[], unlisted)
+        {
+            // Without `examples:`, the code may take only one split, or share a corpus with the training.
+            let is_test = match &mount.examples {
+                Some(examples) => Path::new(&path).starts_with(examples),
+                None => {
+                    role_of(&path) == FileRole::Examples
+                        && (is_all_held_out
+                            || is_held_out(&path)
+                            || !training.contains_key(&location))
                 }
-
-                let name = if is_root {
-                    Path::new(path.file_name()?)
-                } else {
-                    path.strip_prefix(root).ok()?
-                };
-                let (name, location, size) = (name.to_str()?, path.to_str()?, metadata.len());
-                if size > 0 && !is_test && filter.as_ref()?.matches(name) {
-                    (metadata.is_file() && files.len() < FILES_MAX).then_some(())?;
-                    files.insert(location.to_owned(), (name.to_owned(), size));
-                }
-                Some(())
             };
-            while let Some(path) = pending.pop() {
-                if visit(&path, &mut pending).is_none() {
-                    self.unlisted.insert(format!("files of {root} (unreadable, or too many)"));
-                }
+            if !is_test {
+                continue;
+            }
+
+            training.remove(&location);
+            let Ok(content) = File::open(&location).and_then(content_of) else {
+                unlisted.insert(format!("files of {} (unreadable)", mount.root));
+                continue;
+            };
+            job.test.sizes.insert(size);
+            files.push((location.clone(), content.id));
+            if TableFormat::of_path(&path).is_none() {
+                continue;
+            }
+            if bytes + size > TEST_TABLE_BYTES_MAX || tables.len() == HOST_TABLES_MAX {
+                unlisted.insert(format!("tables of {} (too large, or too many)", mount.root));
+            } else {
+                bytes += size;
+                tables.push((location, path, size));
             }
         }
-        files.into_iter().map(|(location, (path, size))| (location, path, size)).collect()
+        job.test.add(files.iter());
     }
+    tables
+}
+
+/// Lists each file once, without the files and subfolders in `test_paths`.
+fn list_host_files(
+    paths: &[HostPath],
+    test_paths: &[String],
+    unlisted: &mut BTreeSet<String>,
+) -> HostFiles {
+    let mut files = HostFiles::new();
+    for HostPath { root, include, listed, .. } in paths {
+        let filter = IncludeFilter::new(include).ok();
+        let mut pending = vec![PathBuf::from(root)];
+        let mut visit = |path: &Path, pending: &mut Vec<PathBuf>| {
+            let metadata = fs_err::metadata(path).ok()?;
+            let is_root = path == Path::new(root);
+            let is_test = test_paths.iter().any(|test| path == Path::new(test));
+            if metadata.is_dir()
+                && is_root
+                && let Some(listed) = listed
+            {
+                pending.extend(listed.iter().map(|name| path.join(name)));
+                return Some(());
+            }
+            if metadata.is_dir() && (is_root || !is_test && !path.is_symlink()) {
+                for entry in fs_err::read_dir(path).ok()? {
+                    pending.push(entry.ok()?.path());
+                }
+                return Some(());
+            }
+
+            let name = if is_root {
+                Path::new(path.file_name()?)
+            } else {
+                path.strip_prefix(root).ok()?
+            };
+            let (name, location, size) = (name.to_str()?, path.to_str()?, metadata.len());
+            if size > 0 && !is_test && filter.as_ref()?.matches(name) {
+                (metadata.is_file() && files.len() < FILES_MAX).then_some(())?;
+                files.insert(location.to_owned(), (name.to_owned(), size));
+            }
+            Some(())
+        };
+        while let Some(path) = pending.pop() {
+            if visit(&path, &mut pending).is_none() {
+                unlisted.insert(format!("files of {root} (unreadable, or too many)"));
+            }
+        }
+    }
+    files
 }
 
 /// Returns the reference that the store would give the content.

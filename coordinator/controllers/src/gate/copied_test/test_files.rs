@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::archive::archive_stem;
 use crate::leaks::LocatedFiles;
 
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 pub(super) struct TestFiles {
     /// By content. Each starts with the name of the innermost folder that holds the whole test.
     names: BTreeMap<Digest, Vec<PathBuf>>,
@@ -19,16 +19,25 @@ pub(super) struct TestFiles {
 
 impl TestFiles {
     pub(super) fn of(test: &LocatedFiles) -> Self {
-        let paths = || test.keys().map(|(location, _)| Path::new(location));
+        let mut files = Self::default();
+        files.add(test.keys());
+        files.sizes.extend(test.values().map(|file| file.size));
+        files
+    }
+
+    /// Adds the names of files, which are given by location and content.
+    pub(super) fn add<'a>(&mut self, files: impl Iterator<Item = &'a (String, Digest)> + Clone) {
+        let paths = || files.clone().map(|(location, _)| Path::new(location));
         let mut folders = paths().take(1).flat_map(Path::ancestors).skip(1);
         let top = folders.find(|folder| paths().all(|path| path.starts_with(folder)));
         let outside = top.and_then(Path::parent).unwrap_or(Path::new(""));
 
-        let mut names = BTreeMap::<_, Vec<_>>::new();
-        for (path, (_, id)) in paths().zip(test.keys()) {
-            names.entry(*id).or_default().push(path.strip_prefix(outside).unwrap_or(path).into());
+        for (path, (_, id)) in paths().zip(files.clone()) {
+            self.names
+                .entry(*id)
+                .or_default()
+                .push(path.strip_prefix(outside).unwrap_or(path).into());
         }
-        Self { names, sizes: test.values().map(|file| file.size).collect() }
     }
 
     pub(super) fn counter(&self) -> CopyCounter<Digest> {

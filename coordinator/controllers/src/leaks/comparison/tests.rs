@@ -16,6 +16,7 @@ fn input(reader: &str, source: &str, files: &str) -> DataInput {
         is_direct: true,
         made_by: BTreeSet::new(),
         files: files.map(file).collect(),
+        mount_part: MountPart::default(),
     }
 }
 
@@ -38,6 +39,28 @@ fn validation_input_of_the_training_is_not_its_training_data() {
     let test = input("eval", "file:b.csv", "b.csv=b");
     let val = DataInput { name: Some("val".to_owned()), ..input("train", "file:b.csv", "b.csv=b") };
     assert_eq!(finding(&[test], &[input("train", "file:a.csv", "a.csv=a"), val]), "held out");
+}
+
+#[test]
+fn parts_of_a_share_are_a_leak_if_the_training_selects_the_test() {
+    let part = |reader: &str, include: &str, path: Option<&str>| {
+        let include = include.split_whitespace().map(str::to_owned).collect();
+        let mount_part = MountPart { include, paths: path.map(|path| vec![path.to_owned()]) };
+        DataInput { mount_part, ..input(reader, "dataset://a@1*", "=share") }
+    };
+    for (train, test, path, expected) in [
+        ("train/", "test/", Some("test/a.csv"), "nothing"),
+        ("** !test/**", "test/", Some("test/a.csv"), "nothing"),
+        ("**", "test/**", Some("test/a.csv"), "certain"),
+        ("**/*.csv", "test/", Some("test/a.csv"), "certain"),
+        ("train/", "test/", None, "nothing"),
+        ("train/", "", None, "nothing"),
+        ("**", "test/", None, "certain"),
+        ("[ab].csv", "[ab].csv", None, "certain"),
+    ] {
+        let found = finding(&[part("eval", test, path)], &[part("train", train, None)]);
+        assert_eq!(found, expected, "{train} and {test}");
+    }
 }
 
 #[test]
