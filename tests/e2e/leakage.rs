@@ -248,7 +248,8 @@ fn dataset_on_a_share_is_searched_and_its_splits_are_different_data() {
     for (train, test, finding) in [
         ("train/", split("test/"), None),
         ("train/", split("train/"), Some(LEAK)),
-        ("**", split("test/**"), Some("has the same content as")),
+        ("test/**", split("test/"), Some("has the same content as")),
+        ("t*/**", split("test/"), None),
         ("more/", split("test/"), Some(rows)),
         ("more/", "'file:test.csv'".to_owned(), Some(rows)),
     ] {

@@ -138,6 +138,35 @@ fn streamed_input_is_listed_and_cached_and_a_change_fails_its_stage() {
 }
 
 #[test]
+fn copy_of_a_stored_test_in_a_streamed_input_makes_the_gate_ask() {
+    const STAGES: &str = r#"
+  train:
+    inputs: { data: { from: "s3://runyard/rows/", connection: LAB, fetch: false } }
+    run: echo weights > model
+    outputs: { model: model }
+  eval:
+    evaluates: { model: train.model }
+    inputs: { data: "file:test.csv" }
+    run: (echo id,correct; seq 60 | sed 's/$/,1/') > rows.csv
+    results: rows.csv
+  gate:
+    gate: { results: eval, checks: { correct: { metric: correct, min: 0.5 } } }
+"#;
+    let Some(s3) = S3Server::minio() else { return };
+    let (proxy, cluster) = (FaultProxy::start(&s3, 1), Cluster::builder(BINARY).agents(1).start());
+    s3.put("rows/a.csv", "n\n1\n");
+    s3.put("rows/b.csv", "n\n2\n");
+    set_prefixed_s3_secrets(&cluster, "LAB_", &proxy);
+    let code = pipeline(&cluster, "copy", STAGES);
+
+    write_files(&code, &[("test.csv", "n\n3\n")]);
+    cluster.cli(&code, &["run", "--wait"]).exits(0);
+    write_files(&code, &[("test.csv", "n\n2\n")]);
+    let output = cluster.cli(&code, &["run", "--wait"]).exits(8);
+    assert_has(output, "a copy of the test, s3://runyard/rows/b.csv");
+}
+
+#[test]
 #[ignore = "long: further kinds of streamed inputs"]
 fn hub_commits_and_versions_in_place_are_streamed() {
     let Some(s3) = S3Server::minio() else { return };

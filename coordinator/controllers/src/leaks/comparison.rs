@@ -5,7 +5,6 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use runyard_pipeline::IncludeFilter;
 use runyard_text::shorten;
 use runyard_types::Digest;
 
@@ -43,20 +42,9 @@ pub(super) struct MountPart {
 }
 
 impl MountPart {
-    /// Returns whether this part has all of `other`. Without a manifest, the patterns stand for paths.
-    fn contains(&self, other: &Self) -> bool {
-        let Ok(filter) = IncludeFilter::new(&self.include) else { return true };
-        let has_pattern = |pattern: &String| {
-            let rest = if pattern.ends_with('/') { "*" } else { "" };
-            pattern.starts_with('!')
-                || self.include.contains(pattern)
-                || filter.matches(&format!("{pattern}{rest}"))
-        };
-        match &other.paths {
-            Some(paths) => paths.iter().all(|path| filter.matches(path)),
-            None if other.include.is_empty() => filter.matches("*"),
-            None => other.include.iter().all(has_pattern),
-        }
+    fn is_same(&self, other: &Self) -> bool {
+        let paths = self.paths.as_ref().zip(other.paths.as_ref());
+        paths.map_or(self.include == other.include, |(own, others)| own == others)
     }
 }
 
@@ -155,7 +143,7 @@ fn containment(test: &DataInput, train: &DataInput) -> Option<Containment> {
     }
     let contents: BTreeSet<Digest> = test.files.iter().map(|file| file.content).collect();
     if !contents.iter().all(|content| training_paths.contains_key(content))
-        || !train.mount_part.contains(&test.mount_part)
+        || !train.mount_part.is_same(&test.mount_part)
     {
         return None;
     }

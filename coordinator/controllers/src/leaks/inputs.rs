@@ -224,7 +224,7 @@ impl<'a> RunInputs<'a> {
             FileRole::Unknown => object.size > 0 && self.is_dataset(&input.source),
         });
         let files = Vec::from_iter(objects.into_iter().map(|object| DataFile {
-            content: Digest::of(&encode(&(object.size, &object.etag, &object.sha256))),
+            content: object_id(object.size, object.etag.as_deref(), object.sha256.as_deref()),
             path: object.path,
         }));
         (!files.is_empty()).then_some(files)
@@ -252,6 +252,10 @@ impl<'a> RunInputs<'a> {
         }
         (!files.is_empty() && (is_dataset || example_bytes >= unknown_bytes)).then_some(files)
     }
+}
+
+pub(super) fn object_id(size: u64, etag: Option<&str>, sha256: Option<&str>) -> Digest {
+    Digest::of(&encode(&(size, etag, sha256)))
 }
 
 /// Returns whether all that is in `files`, which are at `place`, is among the `examples`.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use md5::{Digest as _, Md5};
 use runyard_blobs::BlobStore;
 use runyard_blobs::tree::FileEntry;
 use runyard_leader::content_key::test_file_patterns;
@@ -16,8 +17,11 @@ use runyard_types::{Digest, OpenedFiles, StageName};
 use serde::{Deserialize, Serialize};
 
 use super::file_roles::{FileRole, is_held_out, role_of};
-use super::inputs::{LISTINGS_MAX, RunInputs};
+use super::inputs::{LISTINGS_MAX, RunInputs, object_id};
 use super::overlap_stages;
+
+/// Maximum size of a test's file that is read for its MD5. A larger one is uploaded in parts, as a rule.
+const MD5_BYTES_MAX: u64 = 256 << 20;
 
 /// Files by their location and content, which are the same through a snapshot and through any input.
 pub(crate) type LocatedFiles = BTreeMap<(String, Digest), FileEntry>;
@@ -29,7 +33,7 @@ pub(crate) struct ReadFiles {
     /// the rows that one stage passes to the next would look like rows that repeat by chance.
     pub(crate) training: Vec<LocatedFiles>,
     pub(crate) on_hosts: Vec<HostData>,
-    /// The pinned objects of the test, and those that the training streams, by location and ETag or hash.
+    /// The files of the test, and the objects that the training streams, by location and ETag or hash.
     pub(crate) test_objects: Vec<(String, Digest)>,
     pub(crate) streamed: Vec<(String, Digest)>,
     /// Describes the data that could not be listed.
@@ -95,9 +99,11 @@ pub(crate) fn read_files(
 
     let test_paths: Vec<_> =
         host_paths(inputs, evaluation).into_values().map(|it| it.root).collect();
-    let stages = run.pipeline.user_stages();
+    let (stages, mut streamed_sizes) = (run.pipeline.user_stages(), BTreeSet::<u64>::new());
     for stage in stages.filter(|it| trainers.contains(&it.name) && !makers.contains(&it.name)) {
-        for (name, _) in stage.inputs.iter().filter(|(_, input)| input.streamed) {
+        for (name, input) in stage.inputs.iter().filter(|(_, input)| input.streamed) {
+            let pinned = pinned_objects(store, (state, run, stage), input).unwrap_or_default();
+            streamed_sizes.extend(pinned.iter().map(|object| object.size));
             found.streamed.extend(objects(inputs, stage, name.as_str(), |_| true));
         }
         let paths = host_paths(inputs, stage);
@@ -111,6 +117,16 @@ pub(crate) fn read_files(
                 test_paths,
             });
         }
+    }
+
+    // A stored file gets the ETag that a bucket would give it.
+    let pinned: BTreeSet<_> = found.test_objects.iter().map(|(at, _)| at.clone()).collect();
+    for ((at, id), file) in test.iter().filter(|((at, _), _)| !pinned.contains(at)) {
+        let read = || file.read(&store.chunk_source(&run.project), MD5_BYTES_MAX).ok();
+        let bytes = streamed_sizes.contains(&file.size).then(read).flatten();
+        let etag = bytes.map(|bytes| hex::encode(Md5::digest(bytes)));
+        let id = etag.map_or(*id, |etag| object_id(file.size, Some(&etag), None));
+        found.test_objects.push((at.clone(), id));
     }
     ReadFiles { test, training, ..found }
 }

@@ -42,24 +42,22 @@ fn validation_input_of_the_training_is_not_its_training_data() {
 }
 
 #[test]
-fn parts_of_a_share_are_a_leak_if_the_training_selects_the_test() {
-    let part = |reader: &str, include: &str, path: Option<&str>| {
-        let include = include.split_whitespace().map(str::to_owned).collect();
-        let mount_part = MountPart { include, paths: path.map(|path| vec![path.to_owned()]) };
+fn parts_of_a_share_are_a_leak_if_they_are_the_same_files() {
+    let part = |reader: &str, (include, paths): (&str, &str)| {
+        let words = |text: &str| Vec::from_iter(text.split_whitespace().map(str::to_owned));
+        let paths = (!paths.is_empty()).then(|| words(paths));
+        let mount_part = MountPart { include: words(include), paths };
         DataInput { mount_part, ..input(reader, "dataset://a@1*", "=share") }
     };
-    for (train, test, path, expected) in [
-        ("train/", "test/", Some("test/a.csv"), "nothing"),
-        ("** !test/**", "test/", Some("test/a.csv"), "nothing"),
-        ("**", "test/**", Some("test/a.csv"), "certain"),
-        ("**/*.csv", "test/", Some("test/a.csv"), "certain"),
-        ("train/", "test/", None, "nothing"),
-        ("train/", "", None, "nothing"),
-        ("**", "test/", None, "certain"),
-        ("[ab].csv", "[ab].csv", None, "certain"),
+    for (train, test, expected) in [
+        (("train/", "train/a"), ("test/", "test/a"), "nothing"),
+        (("", "test/a train/a"), ("test/", "test/a"), "nothing"),
+        (("test/**", "test/a"), ("test/", "test/a"), "certain"),
+        (("", ""), ("test/", ""), "nothing"),
+        (("test/", ""), ("test/", ""), "certain"),
     ] {
-        let found = finding(&[part("eval", test, path)], &[part("train", train, None)]);
-        assert_eq!(found, expected, "{train} and {test}");
+        let found = finding(&[part("eval", test)], &[part("train", train)]);
+        assert_eq!(found, expected, "{train:?} and {test:?}");
     }
 }
 
