@@ -8,8 +8,7 @@ use std::sync::Arc;
 
 use runyard_blobs::{BlobStore, StoreError};
 use runyard_leader::cache_trust::{ResultCode, RunTrust};
-use runyard_leader::cache_use::{is_consulted, may_cache};
-use runyard_leader::forks::is_fork_task;
+use runyard_leader::cache_use::{is_consulted, stores_result};
 use runyard_replication::ReplicatedState;
 use runyard_state::entity::{Attempt, Run, Task, TaskResult};
 use runyard_state::{Command, FinishAttempt, State};
@@ -204,18 +203,10 @@ fn entry_for_attempt(
     let (task, attempt) = state.attempt(&finish.attempt)?;
     let key = task.content_key?;
     let is_live = attempt.outcome.is_none() && (attempt.may_start || attempt.predecessor.is_some());
-    if finish.outcome != Outcome::Succeeded || !is_live || !may_cache(state, task) {
-        return None;
-    }
-    // A fork controls more than its reads show.
-    if is_fork_task(state, &task.key) {
+    if finish.outcome != Outcome::Succeeded || !is_live || !stores_result(state, task) {
         return None;
     }
     let run = state.run(&task.key.project, task.key.run()?)?;
-    // A reproduction must not replace the result that it is compared with.
-    if run.policy.reproduces.is_some() {
-        return None;
-    }
 
     let mut result = finish.result.clone();
     result.keep_registry_use_of(&task.result);

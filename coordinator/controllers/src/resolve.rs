@@ -10,13 +10,14 @@ mod images;
 mod lookup;
 mod mounts;
 mod previous_inputs;
+mod rounds;
 mod selected_files;
 mod shards;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
-use runyard_blobs::store::unless_unavailable;
 use runyard_leader::approval_waiver::request_or_waive;
 use runyard_leader::content_key::{self, CacheKeyInputs};
 use runyard_leader::from_run::WantedWork;
@@ -25,7 +26,7 @@ use runyard_leader::private_server::server_input;
 use runyard_leader::requeue::Requeue;
 use runyard_leader::resolve::{ResolveFailure, TaskReadiness, task_readiness, task_variables};
 use runyard_leader::stage_spec;
-use runyard_pipeline::{FanOut, Source, Stage, StageRole};
+use runyard_pipeline::{FanOut, Source, Stage};
 use runyard_proto::v1::CodeFile;
 use runyard_requests::grpc_status::{self, proposal_status};
 use runyard_stage_cache::result_key;
@@ -42,6 +43,7 @@ use self::images::ChosenImages;
 use self::lookup::{CacheHit, CacheLookup, StageMemo, WITHOUT_FILES};
 use self::mounts::{FingerprintStatus, MountPolicy};
 use self::previous_inputs::CacheKeyHistory;
+use self::rounds::Rounds;
 use self::selected_files::SelectedFiles;
 use crate::context::ControllerContext;
 use crate::deploy::read_warm_up_file;
@@ -51,30 +53,37 @@ use crate::task_code::TaskCode;
 const BATCH_TASKS_MAX: usize = 256;
 /// Maximum size of one task's resolution, and of a whole batch: half the maximum log entry size.
 const ITEM_BYTES_MAX: usize = 512 << 10;
+/// The time after which a round proposes what it has, and looks for new stages.
+const ROUND_TIME: Duration = Duration::from_millis(200);
 
 pub(crate) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
-    let view = ctx.replicated.local_view();
-    ctx.fingerprint_lookups.retain_waiting_lookups(&view.state);
-    if view.state.resolvable_stages.is_empty() {
-        return Ok(Requeue::Idle);
+    let mut rounds = Rounds::default();
+    loop {
+        let state = Arc::clone(&ctx.replicated.local_view().state);
+        ctx.fingerprint_lookups.retain_waiting_lookups(&state);
+        ctx.soft_state.awaited_shards.retain_waiting(&state);
+        if state.resolvable_stages.is_empty() {
+            return Ok(Requeue::Idle);
+        }
+
+        let blocking_ctx = ctx.clone();
+        // Tasks that are waiting for a fingerprint lookup are revisited when it completes.
+        let round = blocking(move || (rounds.resolve(&blocking_ctx, &state, ROUND_TIME), rounds));
+        let (items, advanced) = round.await.map_err(grpc_status::task_failed("resolve tasks"))?;
+        rounds = advanced;
+
+        for items in batches(items).into_iter().filter(|items| !items.is_empty()) {
+            ctx.replicated
+                .propose(Command::ResolveTasks(ResolveTasks { items }))
+                .await
+                .map_err(proposal_status)?;
+        }
+
+        if !rounds.has_more {
+            ctx.fingerprint_lookups.retain_waiting_lookups(&ctx.replicated.local_view().state);
+            return Ok(rounds.requeue());
+        }
     }
-
-    let blocking_ctx = ctx.clone();
-    let state = Arc::clone(&view.state);
-    // Tasks that are waiting for a fingerprint lookup are revisited when it completes.
-    let (items, requeue) = blocking(move || resolve_all(&blocking_ctx, &state))
-        .await
-        .map_err(grpc_status::task_failed("resolve tasks"))?;
-
-    for items in batches(items).into_iter().filter(|items| !items.is_empty()) {
-        ctx.replicated
-            .propose(Command::ResolveTasks(ResolveTasks { items }))
-            .await
-            .map_err(proposal_status)?;
-    }
-
-    ctx.fingerprint_lookups.retain_waiting_lookups(&ctx.replicated.local_view().state);
-    Ok(requeue)
 }
 
 /// Splits resolutions into batches that fit in a log entry. A resolution that is too large on its
@@ -127,32 +136,14 @@ pub fn dry_run(
         .resolvable_stages
         .iter()
         .filter(|(project, name, _)| *project == run.project && *name == run.name);
-    let mut history = CacheKeyHistory::default();
-    let mut git = GitResolver::for_plan(files);
-    let mut images = ChosenImages::default();
-    let mut built_in = BuiltInResolver::default();
-    let mut selected = SelectedFiles::default();
-    let mut trees = BuiltTrees::default();
+    let mut resolvers = ResolveContext::new(Some(files), unchecked);
 
     for (project, name, stage_name) in stages {
         let Some(stage) = run.pipeline.stage(stage_name.as_str()) else { continue };
-        let mut memo = StageMemo::default();
+        resolvers.memo = StageMemo::default();
         let waiting = state.stage_tasks(project, name, stage_name);
         for task in waiting.filter(|task| task.state == TaskState::Waiting) {
-            let resolvers = ResolveContext {
-                memo: &mut memo,
-                history: &mut history,
-                git: &mut git,
-                built_in: &mut built_in,
-                selected: &mut selected,
-                trees: &mut trees,
-                images: &mut images,
-                mounts: MountPolicy::AssumeUnchanged,
-                planned_files: Some(files),
-                unchecked,
-            };
-
-            let decision = decide(ctx, state, run, stage, task, resolvers);
+            let decision = decide(ctx, state, run, stage, task, &mut resolvers);
             let resolution = match decision {
                 Ok(
                     ResolveDecision::Resolved(resolution) | ResolveDecision::Runs(resolution, _),
@@ -166,97 +157,6 @@ pub fn dry_run(
     }
 
     items
-}
-
-/// Returns the resolutions that need not wait for the blob store, and when to try the others.
-fn resolve_all(ctx: &ControllerContext, state: &State) -> (Vec<(TaskKey, Resolution)>, Requeue) {
-    ctx.store.without_waiting(|| {
-        let mut history = CacheKeyHistory::default();
-        let resolved = resolutions(ctx, state, &mut history);
-        history.store(ctx);
-        resolved
-    })
-}
-
-fn resolutions(
-    ctx: &ControllerContext,
-    state: &State,
-    history: &mut CacheKeyHistory,
-) -> (Vec<(TaskKey, Resolution)>, Requeue) {
-    let mut items = Vec::new();
-    let mut requeue = Requeue::OnChange;
-    let mut git = GitResolver::default();
-    let mut images = ChosenImages::default();
-    let mut built_in = BuiltInResolver::default();
-    let mut selected = SelectedFiles::default();
-    let mut trees = BuiltTrees::default();
-
-    for (project, name, stage_name) in state.resolvable_stages.iter() {
-        let Some(run) = state.run(project, name) else { continue };
-        if state.start_hold(run).is_some() || run.awaited_approver(stage_name).is_some() {
-            continue;
-        }
-
-        let mut memo = StageMemo::default();
-        for task in state
-            .stage_tasks(project, name, stage_name)
-            .filter(|task| task.state == TaskState::Waiting)
-        {
-            let Some(stage) = run.definition_of(task) else {
-                continue;
-            };
-
-            let resolvers = ResolveContext {
-                memo: &mut memo,
-                history,
-                git: &mut git,
-                built_in: &mut built_in,
-                selected: &mut selected,
-                trees: &mut trees,
-                images: &mut images,
-                mounts: MountPolicy::AskAgent,
-                planned_files: None,
-                unchecked: UncheckedResult::Runs,
-            };
-            // An outage of the store must neither fail the task nor count as a cache miss.
-            let decision =
-                unless_unavailable(|| match decide(ctx, state, run, stage, task, resolvers) {
-                    Ok(ResolveDecision::Resolved(Resolution::RequestApproval)) => {
-                        Ok(ResolveDecision::Resolved(resolve_approval(ctx, state, &task.key)))
-                    }
-                    decision => decision,
-                });
-            let Some(decision) = decision else {
-                requeue = Requeue::After(crate::RETRY_INTERVAL);
-                break;
-            };
-
-            let resolution = match decision {
-                Ok(ResolveDecision::Resolved(resolution)) => resolution,
-                Ok(ResolveDecision::Runs(resolution, components)) => {
-                    // Later runs and plans explain cache misses from this history, so keep out the
-                    // inputs of forks, of shells, of ad hoc commands and of reproductions of old runs.
-                    if !run.policy.is_fork()
-                        && !matches!(stage.role(), StageRole::AdHoc | StageRole::Shell)
-                        && run.policy.reproduces.is_none()
-                    {
-                        history.set(ctx, &task.key, &components);
-                    }
-                    resolution
-                }
-                // All tasks of a stage share their mounts, image and requirements, so the rest must wait too.
-                Ok(ResolveDecision::Later) => break,
-                Err((cause, reason)) => Resolution::Fail { cause, reason },
-            };
-
-            items.push((task.key.clone(), resolution));
-            if items.len() >= 16 * BATCH_TASKS_MAX {
-                return (items, requeue);
-            }
-        }
-    }
-
-    (items, requeue)
 }
 
 /// Asks for a task's approval, or waives it. Later stages are resolved as in a plan, because a lookup
@@ -279,19 +179,36 @@ fn resolve_approval(ctx: &ControllerContext, state: &State, key: &TaskKey) -> Re
 type WaitingTask<'a> = (&'a State, &'a Run, &'a Stage, &'a Task);
 
 /// The inputs to a resolution that are not in the replicated state.
-struct ResolveContext<'a, 'f> {
-    memo: &'a mut StageMemo,
-    history: &'a mut CacheKeyHistory,
-    git: &'a mut GitResolver<'f>,
-    built_in: &'a mut BuiltInResolver,
+struct ResolveContext<'f> {
+    memo: StageMemo,
+    history: CacheKeyHistory,
+    git: GitResolver<'f>,
+    built_in: BuiltInResolver,
     /// The digests of the files that inputs' patterns select.
-    selected: &'a mut SelectedFiles,
-    trees: &'a mut BuiltTrees,
-    images: &'a mut ChosenImages,
+    selected: SelectedFiles,
+    trees: BuiltTrees,
+    images: ChosenImages,
     mounts: MountPolicy,
     /// The files of a plan's code snapshot.
     planned_files: Option<&'f [CodeFile]>,
     unchecked: UncheckedResult,
+}
+
+impl<'f> ResolveContext<'f> {
+    fn new(planned_files: Option<&'f [CodeFile]>, unchecked: UncheckedResult) -> Self {
+        Self {
+            memo: StageMemo::default(),
+            history: CacheKeyHistory::default(),
+            git: planned_files.map(GitResolver::for_plan).unwrap_or_default(),
+            built_in: BuiltInResolver::default(),
+            selected: SelectedFiles::default(),
+            trees: BuiltTrees::default(),
+            images: ChosenImages::default(),
+            mounts: planned_files.map_or(MountPolicy::AskAgent, |_| MountPolicy::AssumeUnchanged),
+            planned_files,
+            unchecked,
+        }
+    }
 }
 
 /// The result of resolving one task.
@@ -312,12 +229,12 @@ fn decide(
     run: &Run,
     stage: &Stage,
     task: &Task,
-    mut resolvers: ResolveContext<'_, '_>,
+    resolvers: &mut ResolveContext<'_>,
 ) -> Result<ResolveDecision, ResolveFailure> {
-    let mut decision = decide_from(ctx, (state, run, stage, task), None, &mut resolvers)?;
+    let mut decision = decide_from(ctx, (state, run, stage, task), None, resolvers)?;
     for point in run.resume_points(task) {
         if matches!(decision, ResolveDecision::Runs(..)) {
-            decision = decide_from(ctx, (state, run, stage, task), Some(point), &mut resolvers)?;
+            decision = decide_from(ctx, (state, run, stage, task), Some(point), resolvers)?;
         }
         if let ResolveDecision::Runs(Resolution::Queue { reason, .. }, _) = &mut decision {
             *reason = format!("resumes from {}", point.label());
@@ -331,7 +248,7 @@ fn decide_from(
     ctx: &ControllerContext,
     (state, run, stage, task): WaitingTask<'_>,
     point: Option<&ResumePoint>,
-    resolvers: &mut ResolveContext<'_, '_>,
+    resolvers: &mut ResolveContext<'_>,
 ) -> Result<ResolveDecision, ResolveFailure> {
     let (mounts, unchecked) = (resolvers.mounts, resolvers.unchecked);
     let ResolveContext {
@@ -410,37 +327,45 @@ fn decide_from(
     inputs.extend(point.into_iter().flat_map(ResumePoint::inputs));
     let mut variables = task_variables(state, run, stage, task)?;
     variables.extend(runyard_leader::deployment_variables::revision_variables(state, run, stage));
-    let committed =
-        CommittedModels::of_task(&*ctx.store, (run, stage, task), &inputs, *planned_files)
-            .map_err(|reason| (Cause::Error, reason))?;
+
+    let code =
+        TaskCode { store: &ctx.store, run, stage, task: Some(task), planned: *planned_files };
+    if memo.roots != code.roots() {
+        *memo = StageMemo { roots: code.roots(), ..StageMemo::default() };
+    }
+    let StageMemo { fixed_files, old_key_files, comparisons, mentions, committed, .. } = memo;
+    let known = match committed.take().filter(|(last_inputs, _)| *last_inputs == inputs) {
+        Some(known) => known,
+        None => {
+            let found =
+                CommittedModels::of_task(&*ctx.store, (run, stage, task), &inputs, *planned_files);
+            (inputs.clone(), found.map_err(|reason| (Cause::Error, reason))?)
+        }
+    };
+    let committed = &committed.insert(known).1;
     // One warning is enough for all seeds and baselines.
     if task.variant.is_none() && stage.sibling.is_none() {
         committed.warn(&mut inputs);
     }
 
-    let code =
-        TaskCode { store: &ctx.store, run, stage, task: Some(task), planned: *planned_files };
-    if memo.roots != code.roots() {
-        **memo = StageMemo { roots: code.roots(), ..StageMemo::default() };
-    }
-    let StageMemo { fixed_files, old_key_files, comparisons, mentions, .. } = &mut **memo;
     let first_task = state.stage_tasks(&run.project, &run.name, &stage.name).next();
     let previous = || first_task.and_then(|task| history.get(ctx, &task.key)).unwrap_or_default();
     let files = fixed_files
         .get_or_read(stage, &variables, |values| code.fixed_files(values, previous))
         .map_err(|reason| (Cause::Error, reason))?;
     let key_inputs = selected.cache_key_inputs(&ctx.store, run, stage, &inputs)?;
-    let components_with = |files: &BTreeMap<String, String>| {
-        let mut all = content_key::components(run, stage, task, &key_inputs, &variables, files);
-        committed.add_to_key(&mut all);
-        all
-    };
-    let mut components = components_with(files);
-    let settings = components.key();
+    let mut without_files =
+        content_key::components(run, stage, task, &key_inputs, &variables, &BTreeMap::new());
+    committed.add_to_key(&mut without_files);
+    let task_count = run.stages.get(&stage.name).map_or(1, |progress| progress.total());
+    let mut components = files.add_stored_form(without_files.clone(), task_count);
+    let settings = files.key(&without_files);
     let key = result_key(settings, code.roots());
     let mut old_components = || {
-        let files = old_key_files.get_or_read(stage, &variables, |it| code.old_key_files(it));
-        files.ok().map(|files| components_with(files).without_merged_outputs())
+        let files =
+            old_key_files.get_or_read(stage, &variables, |it| code.old_key_files(it)).ok()?;
+        let old = without_files.clone().without_merged_outputs();
+        Some((files.key(&old), files.add_stored_form(old, task_count)))
     };
 
     let may_use_cache = stage.cache
@@ -458,8 +383,9 @@ fn decide_from(
         && may_use_cache
         && matches!(found, Err(None))
     {
-        let (inputs, variables, components) = (&inputs, &variables, &components);
-        let wanted = WantedWork { run, stage, inputs, variables, code: files, components };
+        let (inputs, variables, components) =
+            (&inputs, &variables, &files.add_to(without_files.clone()));
+        let wanted = WantedWork { run, stage, inputs, variables, code: &files.digests, components };
         // An ad hoc run's result passes a stricter rule of trust, and never enters the cache.
         let entry = from_run::find(&ctx.store, state, name, wanted, *planned_files);
         match entry.and_then(|entry| lookup.check(key, entry)) {
@@ -489,7 +415,12 @@ fn decide_from(
         Err(Some(reason)) => reason,
         Err(None) => miss_reason(run, stage, task, &fingerprint_status, || {
             let previous = history.get(ctx, &task.key)?;
-            Some(lookup.changes_since(previous, &components, comparisons, &mut old_components))
+            Some(lookup.changes_since(
+                previous,
+                (settings, &components),
+                comparisons,
+                &mut old_components,
+            ))
         }),
     };
 
@@ -511,7 +442,7 @@ fn miss_reason(
     stage: &Stage,
     task: &Task,
     fingerprint_status: &FingerprintStatus,
-    changes: impl FnOnce() -> Option<Vec<String>>,
+    changes: impl FnOnce() -> Option<String>,
 ) -> String {
     if run.no_cache {
         return "the cache is disabled for this run".to_owned();
@@ -530,21 +461,20 @@ fn miss_reason(
     }
 
     match changes() {
-        Some(changed) if !changed.is_empty() => describe_changes(&changed),
+        Some(changed) if !changed.is_empty() => format!("changed: {changed}"),
         _ if stage.fan_out().is_shards() => {
             format!("no result is cached for the files of `{}`", task.label)
         }
-        Some(unchanged) => describe_changes(&unchanged),
+        Some(_) => "its previous result is no longer cached, or it did not succeed".to_owned(),
         None => "it has not run before".to_owned(),
     }
 }
 
-fn describe_changes(changed: &[String]) -> String {
-    match changed.len() {
-        0 => "its previous result is no longer cached, or it did not succeed".to_owned(),
-        1..=3 => format!("changed: {}", changed.join(", ")),
-        n => format!("changed: {} and {} more", changed[..3].join(", "), n - 3),
-    }
+/// Resolves every stage in one round, however long that takes.
+#[cfg(test)]
+fn resolve_all(ctx: &ControllerContext, state: &State) -> (Vec<(TaskKey, Resolution)>, Requeue) {
+    let mut rounds = Rounds::default();
+    (rounds.resolve(ctx, state, Duration::MAX), rounds.requeue())
 }
 
 #[cfg(test)]

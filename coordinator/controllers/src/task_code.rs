@@ -1,6 +1,8 @@
 //! Reads a task's code for cache lookups, and compares it with the code of earlier results.
 
-use std::collections::BTreeMap;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use runyard_blobs::BlobStore;
 use runyard_leader::changed_files::ChangedFiles;
@@ -9,7 +11,7 @@ use runyard_pipeline::Stage;
 use runyard_proto::v1::CodeFile;
 use runyard_stage_cache::{SnapshotRoots, recent_snapshots, record_snapshot};
 use runyard_state::entity::{Run, Task};
-use runyard_types::{Digest, TaskReads};
+use runyard_types::{Digest, OpenedFiles, TaskReads};
 
 /// The code of a task and of its server.
 #[derive(Clone, Copy)]
@@ -104,26 +106,39 @@ impl TaskCode<'_> {
             let snapshots = [&before[..], &now[..]];
             changes.push(ChangedFiles::of_server(&run.pipeline, &server.stage, snapshots));
         }
-        Some(CodeChanges(changes))
+        Some(CodeChanges { files: changes, last_counted: Default::default() })
     }
 }
 
 /// The changes to the code of a task and of its server since an earlier result.
 #[derive(Debug)]
-pub(crate) struct CodeChanges(Vec<ChangedFiles>);
+pub(crate) struct CodeChanges {
+    files: Vec<ChangedFiles>,
+    /// The last result of `counting` without reads, and with them. Shards mostly open the same files.
+    last_counted: [RefCell<Option<CountedChanges>>; 2],
+}
+
+/// The files that a command and its server opened, and the changes that count for those.
+type CountedChanges = (Option<[Option<OpenedFiles>; 2]>, Arc<BTreeSet<String>>);
 
 impl CodeChanges {
     /// Describes each change that counts for a result with these `reads`.
-    pub(crate) fn counting(&self, reads: Option<&TaskReads>) -> Vec<String> {
-        self.0.iter().flat_map(|files| files.counting(reads)).collect()
+    pub(crate) fn counting(&self, reads: Option<&TaskReads>) -> Arc<BTreeSet<String>> {
+        let opened = reads.map(|it| [it.files.clone(), it.server_files.clone()]);
+        let mut last = self.last_counted[usize::from(reads.is_some())].borrow_mut();
+        last.take_if(|(last_opened, _)| *last_opened != opened);
+        let count = || {
+            Arc::new(self.files.iter().flat_map(|it| it.counting(reads)).collect::<BTreeSet<_>>())
+        };
+        Arc::clone(&last.get_or_insert_with(|| (opened, count())).1)
     }
 
     pub(crate) fn keep_result(&self, reads: Option<&TaskReads>) -> bool {
-        self.0.iter().all(|files| files.counting(reads).next().is_none())
+        self.counting(reads).is_empty()
     }
 
     pub(crate) fn is_same_code(&self) -> bool {
-        self.0.iter().all(|files| !files.has_differences)
+        self.files.iter().all(|files| !files.has_differences)
     }
 }
 

@@ -20,6 +20,14 @@ pub fn may_cache(state: &State, task: &Task) -> bool {
     run.definition_of(task).is_some_and(|stage| stage.cache)
 }
 
+/// Returns whether a task's result enters the cache. A fork controls more than its reads show, and a
+/// reproduction must not replace the result that it is compared with.
+pub fn stores_result(state: &State, task: &Task) -> bool {
+    let run = task.key.run().and_then(|run| state.run(&task.key.project, run));
+    run.is_some_and(|run| !run.policy.is_fork() && run.policy.reproduces.is_none())
+        && may_cache(state, task)
+}
+
 /// Describes why a task of `stage` runs in spite of its `cached` result. A stage with an empty result
 /// exists for what it does elsewhere, and one without inputs may fetch what the cache cannot see.
 pub fn reason_to_rerun(run: &Run, stage: &Stage, cached: &TaskResult) -> Option<String> {

@@ -4,6 +4,7 @@
 //! task has read.
 
 mod server;
+mod stage_code;
 
 use std::borrow::Cow;
 use std::cell::RefCell;
@@ -21,6 +22,7 @@ use runyard_types::{Digest, ImageRef, ProjectName};
 use serde::{Deserialize, Serialize};
 
 pub use self::server::{files_named_by_server, server_values};
+pub use self::stage_code::StageCode;
 use crate::git_requirements::with_texts;
 use crate::requirement_files::{included, may_be_included};
 use crate::stage_spec;
@@ -61,13 +63,11 @@ impl CacheKeyInputs {
         Digest::parse(fingerprint).ok()
     }
 
-    /// Returns the components in the form that is stored to explain later cache misses. Above
-    /// `FILES_MAX` files, they are aggregated by directory.
-    pub fn to_stored_form(&self) -> Cow<'_, Self> {
-        match self.0.keys().filter(|name| name.starts_with(FILE_PREFIX)).count() {
-            0..=FILES_MAX => Cow::Borrowed(self),
-            _ => Cow::Owned(self.aggregate_by_directory()),
-        }
+    /// Returns the components in the form that is stored to explain later cache misses. If a stage's
+    /// `task_count` tasks would together list over `FILES_MAX` files, those are aggregated by directory.
+    pub fn into_stored_form(self, task_count: u32) -> Self {
+        let files = self.0.keys().filter(|name| name.starts_with(FILE_PREFIX)).count();
+        if files * task_count as usize > FILES_MAX { self.aggregate_by_directory() } else { self }
     }
 
     /// Returns the components with files aggregated by directory, at most two levels deep.
@@ -111,12 +111,11 @@ impl CacheKeyInputs {
 
     /// Describes each component that differs from `before`.
     pub fn describe_changes_since(&self, before: &Self) -> Vec<String> {
-        let is_aggregated = before.0.keys().any(|name| name.starts_with(DIRECTORY_PREFIX));
-        let current = if is_aggregated {
-            Cow::Owned(self.aggregate_by_directory())
-        } else {
-            Cow::Borrowed(self)
-        };
+        let mut names = self.0.keys().chain(before.0.keys());
+        let is_aggregated = names.any(|name| name.starts_with(DIRECTORY_PREFIX));
+        let [current, before] = [self, before].map(|it| {
+            if is_aggregated { Cow::Owned(it.aggregate_by_directory()) } else { Cow::Borrowed(it) }
+        });
 
         let names: std::collections::BTreeSet<&String> =
             current.0.keys().chain(before.0.keys()).collect();
@@ -177,31 +176,6 @@ fn code_files(
         code_files_by_content(&files, stage, pipeline_version, read)
     });
     error.map_or(Ok(digests), Err)
-}
-
-/// Keeps the digests of a stage's code files for its next task.
-#[derive(Debug, Default)]
-pub struct StageCode {
-    /// The [`server_values`] for which `digests` were read.
-    read_for: Option<Vec<String>>,
-    digests: BTreeMap<String, String>,
-}
-
-impl StageCode {
-    /// Returns the digests for a task with `variables`. `read` gets its [`server_values`].
-    pub fn get_or_read<E>(
-        &mut self,
-        stage: &Stage,
-        variables: &BTreeMap<String, String>,
-        read: impl FnOnce(&[String]) -> Result<BTreeMap<String, String>, E>,
-    ) -> Result<&BTreeMap<String, String>, E> {
-        let values = server_values(stage, variables);
-        if self.read_for.as_ref() != Some(&values) {
-            self.digests = read(&values)?;
-            self.read_for = Some(values);
-        }
-        Ok(&self.digests)
-    }
 }
 
 /// Returns the `code_files` of a task, combined with those of its server, whose variables have

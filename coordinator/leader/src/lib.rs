@@ -6,7 +6,7 @@
 //! | Subject | Modules |
 //! |---|---|
 //! | Starting a run | [`triggers`], [`run_policy`], [`reproduction`], [`resume`], [`reuse`], [`shell`] |
-//! | Whether a task runs, and with which inputs | [`resolve`], [`preparation`], [`content_key`], [`changed_files`], [`cache_use`], [`cache_trust`], [`sweep`] |
+//! | Whether a task runs, and with which inputs | [`resolve`], [`preparation`], [`content_key`], [`changed_files`], [`cache_use`], [`cache_trust`], [`shared_shards`], [`sweep`] |
 //! | Where it runs | [`scheduling`], [`input_sizes`] |
 //! | What agents receive | [`push`], [`secrets`], [`routes`] |
 //! | What agents report | [`reports`], [`logs`], [`hangs`], [`soft_state`] |
@@ -71,6 +71,7 @@ pub mod scheduling;
 pub mod secrets;
 mod serving_memory;
 pub mod session;
+pub mod shared_shards;
 pub mod shell;
 pub mod soft_state;
 pub mod stage_spec;

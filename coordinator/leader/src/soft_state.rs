@@ -26,6 +26,7 @@ use crate::input_sizes::InputSizes;
 use crate::node_timeouts::NodeTimeouts;
 pub use crate::serving_memory::RevisionKey;
 use crate::serving_memory::ServingMemory;
+use crate::shared_shards::AwaitedShards;
 
 #[derive(Debug, Default)]
 struct SoftStateInner {
@@ -67,6 +68,7 @@ pub struct LeaderSoftState {
     timeouts: NodeTimeouts,
     /// A counter that advances with every report, to wake the controllers.
     pub report_counter: watch::Sender<u64>,
+    pub awaited_shards: AwaitedShards,
     /// What each node should download for waiting tasks, according to the last scheduling pass.
     input_prefetches: watch::Sender<BTreeMap<NodeName, InputPrefetch>>,
 }
@@ -92,6 +94,7 @@ impl LeaderSoftState {
             age,
             timeouts,
             report_counter: watch::Sender::new(0),
+            awaited_shards: AwaitedShards::default(),
             input_prefetches: watch::Sender::new(BTreeMap::new()),
         }
     }

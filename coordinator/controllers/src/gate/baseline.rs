@@ -214,7 +214,7 @@ impl<'a> Evaluation<'a> {
 
     /// Returns the key that identifies everything around the weights.
     fn key(&self, tasks: &[&Task]) -> Result<Digest, String> {
-        let keys = self.map_key_inputs(tasks, |inputs| inputs.key())?;
+        let keys = self.map_key_inputs(tasks, |inputs, code| code.key(&inputs))?;
         Ok(match keys.as_slice() {
             [key] => *key,
             keys => Digest::of(&runyard_types::encode(&keys)),
@@ -227,7 +227,8 @@ impl<'a> Evaluation<'a> {
         baseline: &Task,
         candidate: &Task,
     ) -> Result<Vec<String>, String> {
-        let [before, now] = [baseline, candidate].map(|task| self.map_key_inputs(&[task], |it| it));
+        let [before, now] = [baseline, candidate]
+            .map(|task| self.map_key_inputs(&[task], |it, code| code.add_to(it)));
         Ok(before?
             .iter()
             .zip(now?)
@@ -235,11 +236,12 @@ impl<'a> Evaluation<'a> {
             .collect())
     }
 
-    /// Applies `map` to the cache key's inputs of each task of one stage, without the model input.
+    /// Applies `map` to the cache key's inputs of each task of one stage, without the model input. The files
+    /// come separately.
     fn map_key_inputs<T>(
         &self,
         tasks: &[&Task],
-        map: impl Fn(CacheKeyInputs) -> T,
+        map: impl Fn(CacheKeyInputs, &StageCode) -> T,
     ) -> Result<Vec<T>, String> {
         let Self { store, state, run, .. } = *self;
         let Some(first) = tasks.first() else { return Ok(Vec::new()) };
@@ -263,12 +265,13 @@ impl<'a> Evaluation<'a> {
             let code = code.get_or_read(stage, &env, |server_values| {
                 content_key::stage_code_files(store, run, stage, Some(first), server_values)
             })?;
-            let mut key = content_key::components(run, stage, task, &inputs, &env, code);
+            let mut key =
+                content_key::components(run, stage, task, &inputs, &env, &Default::default());
             // Whether a file is replaced depends on the weights, which this key must not.
             if stage.definitions().flat_map(|it| &it.model_places).any(|it| !it.is_declared) {
                 CommittedModels::mark_replaced(&mut key);
             }
-            mapped.push(map(key));
+            mapped.push(map(key, code));
         }
         Ok(mapped)
     }

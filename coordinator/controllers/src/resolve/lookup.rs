@@ -6,9 +6,11 @@ use std::collections::BTreeSet;
 use runyard_leader::cache_trust::{CacheAccess, cache_access, old_key_proves_same_code};
 use runyard_leader::cache_use::reason_to_rerun;
 use runyard_leader::content_key::{CacheKeyInputs, StageCode};
+use runyard_leader::model_places::CommittedModels;
 use runyard_leader::release::{mentions_datasets_library, mentions_registry};
 use runyard_pipeline::FanOut;
 use runyard_stage_cache::{self as cache, RegistryCheck, RegistryVerdict, StageCacheEntry};
+use runyard_state::entity::ResolvedInput;
 use runyard_types::Digest;
 
 use super::mounts::{FingerprintStatus, MountPolicy};
@@ -27,6 +29,8 @@ pub(super) struct StageMemo {
     pub(super) old_key_files: StageCode,
     pub(super) comparisons: CodeComparisons,
     pub(super) mentions: Mentions,
+    /// The last task's inputs, and what their models replace.
+    pub(super) committed: Option<(Vec<ResolvedInput>, CommittedModels)>,
 }
 
 /// Whether a stage's text mentions the model registry and Hugging Face's `datasets` library, once a
@@ -45,8 +49,8 @@ pub(super) struct CacheHit {
     pub(super) status: FingerprintStatus,
 }
 
-/// Returns a task's components as releases before 0.7.0 computed them.
-pub(super) type OldComponents<'a> = &'a mut dyn FnMut() -> Option<CacheKeyInputs>;
+/// Returns a task's key, and the stored form of its components, as releases before 0.7.0 computed them.
+pub(super) type OldComponents<'a> = &'a mut dyn FnMut() -> Option<(Digest, CacheKeyInputs)>;
 
 /// The lookup of one task.
 pub(super) struct CacheLookup<'a> {
@@ -91,10 +95,10 @@ impl CacheLookup<'_> {
             }
         }
 
-        if !is_superseded && let Some(components) = old_components() {
+        if !is_superseded && let Some((key, _)) = old_components() {
             let is_same_code =
                 |entry: &StageCacheEntry| old_key_proves_same_code(run, stage, entry.code.as_ref());
-            return self.take(components.key(), is_same_code).map_err(|reason| refusal.or(reason));
+            return self.take(key, is_same_code).map_err(|reason| refusal.or(reason));
         }
         Err(refusal)
     }
@@ -166,17 +170,17 @@ impl CacheLookup<'_> {
     }
 
     /// Names the components that differ from the `previous` ones, and the changed files that count for
-    /// the last result.
+    /// the last result. The text is empty if there are none.
     pub(super) fn changes_since(
         &self,
         mut previous: CacheKeyInputs,
-        current: &CacheKeyInputs,
+        (settings, current): (Digest, &CacheKeyInputs),
         comparisons: &mut CodeComparisons,
         old_components: OldComponents<'_>,
-    ) -> Vec<String> {
+    ) -> String {
         let TaskCode { store, run, stage, .. } = self.code;
         let has_files = previous.0.remove(WITHOUT_FILES).is_none();
-        let files = [previous.key(), current.key()].into_iter().find_map(|settings| {
+        let files = [previous.key(), settings].into_iter().find_map(|settings| {
             cache::recent_snapshots(store, &run.project, settings).into_iter().find_map(|roots| {
                 let entry = cache::peek(store, &run.project, &cache::result_key(settings, roots))?;
                 Some(comparisons.since(roots, self.code)?.counting(entry.result.reads.as_deref()))
@@ -184,14 +188,19 @@ impl CacheLookup<'_> {
         });
 
         let old_form = if has_files { old_components() } else { None };
-        let mut current = old_form.unwrap_or_else(|| current.clone());
+        let mut current = old_form.map_or_else(|| current.clone(), |(_, components)| components);
         // The task with this index may have had another shard.
         if let FanOut::Shards(input) = stage.fan_out() {
             (current, previous) = (current.without_shard(input), previous.without_shard(input));
         }
-        let mut changes: BTreeSet<String> = files.into_iter().flatten().collect();
-        changes.extend(current.describe_changes_since(&previous));
-        changes.into_iter().collect()
+        let components: BTreeSet<String> =
+            current.describe_changes_since(&previous).into_iter().collect();
+        let files = files.unwrap_or_default();
+        let first: Vec<&str> = files.union(&components).take(3).map(String::as_str).collect();
+        match files.len() + components.difference(&files).count() - first.len() {
+            0 => first.join(", "),
+            more => format!("{} and {more} more", first.join(", ")),
+        }
     }
 }
 

@@ -43,9 +43,8 @@ impl CacheKeyHistory {
         object.get(index)
     }
 
-    /// Records the cache key inputs with which the task is about to run.
+    /// Records the cache key inputs with which the task is about to run, in their stored form.
     pub(crate) fn set(&mut self, ctx: &ControllerContext, task: &TaskKey, inputs: &CacheKeyInputs) {
-        let inputs = &*inputs.to_stored_form();
         let (object, is_dirty) = self.load(ctx, task);
         if !*is_dirty {
             object.rebase(inputs);
@@ -165,8 +164,9 @@ mod tests {
         {
             let before = repository(files);
             let mut stored_inputs = StoredKeyInputs::default();
-            stored_inputs.rebase(&before.to_stored_form());
-            stored_inputs.set(0, &before.to_stored_form());
+            let stored_form = before.clone().into_stored_form(1);
+            stored_inputs.rebase(&stored_form);
+            stored_inputs.set(0, &stored_form);
             store
                 .put_stage_cache_entry(&project, &key, &encode_compressed(&stored_inputs))
                 .expect("it is not too large");

@@ -33,7 +33,7 @@ use runyard_scheduler::{
 use runyard_state::State;
 use runyard_state::entity::{Attempt, Grants, Node, RunHold, Task, TaskState};
 use runyard_types::states::TaskStatus;
-use runyard_types::{AttemptKey, DurationMs, NodeName, ProjectName, StageName, WorkerKey};
+use runyard_types::{AttemptKey, DurationMs, NodeName, Parent, ProjectName, StageName, WorkerKey};
 use tonic::Status;
 
 pub(super) use self::faults::{with_lookup_failure, with_store_fault};
@@ -97,6 +97,20 @@ pub(super) fn why(
             RunHold::Approval => format!("runyard approve {}", run.name),
             RunHold::Behind { run: earlier, .. } => format!("runyard why {earlier}"),
         };
+        return Ok(response);
+    }
+
+    if task.state == TaskState::Waiting
+        && let Parent::Stage { run, stage } = &task.key.parent
+        && let Some(twin) = ctx
+            .soft_state
+            .awaited_shards
+            .unfinished_twin(state, &(task.key.project.clone(), run.clone(), stage.clone()))
+    {
+        response.sentence = format!(
+            "another run computes the same shards, such as {twin}, and it will take their results"
+        );
+        response.next = format!("runyard why {twin}");
         return Ok(response);
     }
 
