@@ -40,7 +40,7 @@ pub(crate) struct Args {
     /// Bytes published and fetched, in MiB, for `blobs`, `s3` and `datasets`
     #[arg(long, value_name = "MIB", default_value_t = 4_096)]
     pub(crate) blob_mib: u64,
-    /// Number of small files, for `datasets`
+    /// Number of small files, for `datasets` and `crowded`
     #[arg(long, value_name = "N", default_value_t = 20_000)]
     pub(crate) small_files: u64,
     /// Number of files, for `many-files`
@@ -55,7 +55,7 @@ pub(crate) struct Args {
     /// The path of a Python interpreter with `torch` installed, for a DataLoader in `reads`
     #[arg(long, value_name = "PATH")]
     pub(crate) torch: Option<PathBuf>,
-    /// Number of shards in the comparison with DVC, for `shards`
+    /// Number of shards in the comparison with DVC, for `shards`, and for `crowded`
     #[arg(long, value_name = "N", default_value = "1000")]
     pub(crate) shards: NonZeroU32,
     /// Number of shards from which to grow tenfold, for `shards`
@@ -166,6 +166,8 @@ pub(crate) enum Benchmark {
     ManyFiles,
     /// `for-each` with one changed shard, compared with DVC, and its growth with the number of shards
     Shards,
+    /// Shards beside many files of code, beside another project's run, and in two runs at once
+    Crowded,
     /// Memory and restart time of a coordinator with terabytes in its store
     LargeStore,
     /// An agent's CPU time to start a task on many cached files

@@ -1,6 +1,8 @@
 //! Benchmarks `for-each` with one changed shard against DVC's `foreach`, and its growth with the
 //! number of shards.
 
+pub(super) mod crowded;
+
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -131,7 +133,8 @@ struct Project {
 
 impl Project {
     async fn start(args: &Args, count: u32) -> Result<Self, BenchError> {
-        let (dir, cluster) = (folder(args)?, BenchCluster::start(args, 1, 2, "warn").await?);
+        let (dir, cluster) =
+            (folder(args)?, BenchCluster::start_with(args, 1, (2, 1), "warn").await?);
         let project = Self { cluster, dir, count, run_count: 0 };
         // Otherwise a repository around the directory would decide what the code is.
         shell(&format!("git init --quiet '{}'", project.code().display()))?;
@@ -156,23 +159,34 @@ impl Project {
 
     /// Fails unless exactly the `expected` shards ran, and the others came from the cache.
     fn add_and_run(&mut self, expected: &[String]) -> Result<Cost, BenchError> {
-        let cli = |words: &str| output(self.cluster.cli(&self.code()), words);
         let daemons = [self.cluster.server.id(), self.cluster.agents[0].id()];
         let cost = time(&daemons, || {
-            cli("datasets add data ../data")?;
-            cli("run")
+            self.cli("datasets add data ../data")?;
+            self.cli("run")
         })?;
 
-        let shown = cli(&format!("describe shards-{} -o json", self.run_count + 1))?;
         self.run_count += 1;
-        let run: Value = serde_json::from_str(&shown)?;
-        let tasks = run["stages"][0]["tasks"].as_array().ok_or("the run has no tasks")?;
-        let uncached = tasks.iter().filter(|task| task["cached"] != true);
-        let ran = Vec::from_iter(uncached.map(|task| task["label"].as_str().unwrap_or_default()));
-        if ran != expected || tasks.len() != self.count as usize {
-            return Err(format!("of {} shards, Runyard ran {ran:?}", tasks.len()).into());
+        let ran = self.shards_that_ran(self.run_count)?;
+        if ran != expected {
+            return Err(format!("of {} shards, Runyard ran {ran:?}", self.count).into());
         }
         Ok(cost)
+    }
+
+    /// Returns the shards that a run did not take from the cache.
+    fn shards_that_ran(&self, run: usize) -> Result<Vec<String>, BenchError> {
+        let shown = self.cli(&format!("describe shards-{run} -o json"))?;
+        let run: Value = serde_json::from_str(&shown)?;
+        let tasks = run["stages"][0]["tasks"].as_array().ok_or("the run has no tasks")?;
+        if tasks.len() != self.count as usize {
+            return Err(format!("{} tasks for {} shards", tasks.len(), self.count).into());
+        }
+        let uncached = tasks.iter().filter(|task| task["cached"] != true);
+        Ok(uncached.map(|task| task["label"].as_str().unwrap_or_default().to_owned()).collect())
+    }
+
+    fn cli(&self, words: &str) -> Result<String, BenchError> {
+        output(self.cluster.cli(&self.code()), words)
     }
 }
 
