@@ -60,7 +60,11 @@ fn rejected_model_shows_its_checks_and_the_examples_and_slices_that_changed() {
         cli(&["run"], exit)
     };
     run(|i| i == 0, 0);
-    assert_has(&cli(&["gate", "diff", "pets-1"], 5).stderr, &["had no champion"]);
+    let first = cli(&["gate", "diff", "pets-1"], 0).stdout;
+    assert_has(&first, &["had no champion", "WORST", "e000", "stop at 10"]);
+    let first = cli(&["gate", "diff", "pets-1", "--columns", "guess", "-o", "csv"], 0).stdout;
+    assert!(first.starts_with("id,change,baseline,candidate,guess\ne000,new,,0,dog\n"), "{first}");
+    assert_eq!(first.lines().count(), 301);
 
     let rejected = run(|i| i % 6 == 1, 7);
     assert_has(
@@ -70,7 +74,7 @@ fn rejected_model_shows_its_checks_and_the_examples_and_slices_that_changed() {
     let shown = cli(&["gate", "show", "pets-2"], 7).stdout;
     assert_has(&shown, &["\n  accuracy fails: ", "\n  floor passes: ", "50 examples got worse"]);
 
-    let diff = cli(&["gate", "diff", "pets-2", "-n", "0", "-o", "json"], 0).json();
+    let diff = cli(&["gate", "diff", "pets-2", "-o", "json"], 0).json();
     assert_eq!(diff["counts"], json!({ "worse": 50, "better": 1, "same": 249, "left_out": 0 }));
     let (last_worse, better) = (&diff["items"][49], &diff["items"][50]);
     assert_eq!([&last_worse["id"], &better["id"], &better["change"]], ["e295", "e000", "better"]);
@@ -80,6 +84,12 @@ fn rejected_model_shows_its_checks_and_the_examples_and_slices_that_changed() {
         "column": "clinic", "value": "south", "examples": 100, "baseline": 1.0, "candidate": 0.5,
     });
     assert_eq!(diff["slices"][0], worst_slice);
+
+    let csv =
+        cli(&["gate", "diff", "pets-2", "--columns", "question,guess", "-o", "csv"], 0).stdout;
+    let start = "id,change,baseline,candidate,question,guess,baseline.guess\n\
+                 e001,worse,1,0,what is 1?,cat,dog\n";
+    assert!(csv.starts_with(start) && csv.lines().count() == 52, "{csv}");
 
     let text = cli(&["gate", "diff", "pets-2", "-n", "2"], 0);
     assert_has(&text.stdout, &["e007", "guess: dog → cat", "what is 7?", "clinic = south"]);

@@ -154,7 +154,8 @@ fn follower_serves_login_logs_actions_tables_and_gate_diffs() {
     assert_eq!(fields.remove("scores"), Some(json!(["score"])));
     assert_eq!(fields.remove("is_goal_assumed"), Some(json!(false)));
     assert_eq!(diff["counts"]["worse"], 20);
-    assert_eq!(diff, cluster.cli(&folder, &["gate", "diff", &worse, "-o", "json"]).json());
+    let printed = cluster.cli(&folder, &["gate", "diff", &worse, "-n", "10", "-o", "json"]);
+    assert_eq!(diff, printed.json());
 }
 
 #[test]

@@ -68,7 +68,11 @@ pub(crate) struct RecordedAnswer {
 impl RecordedAnswer {
     /// Runs the command again and returns how its answer differs.
     fn differences(&self, cluster: &RecordedCluster) -> Vec<String> {
-        let output = cluster.cli(&format!("{} -o json", self.command));
+        // Before 0.7.0, the JSON of `gate diff` had the table's limit.
+        let has_old_limit =
+            self.command.starts_with("gate diff") && !cluster.release.is_since("0.7.0");
+        let limit = if has_old_limit { " -n 10" } else { "" };
+        let output = cluster.cli(&format!("{}{limit} -o json", self.command));
         let document = match output.stdout.as_str() {
             "" => output.stderr.lines().last().unwrap_or_default(),
             stdout => stdout,

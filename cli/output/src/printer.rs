@@ -53,7 +53,7 @@ impl Printer {
         let var = |name: &str| std::env::var(name).ok();
         let stdout_tty = std::io::stdout().is_terminal();
         let stderr_tty = std::io::stderr().is_terminal();
-        let is_wide = options.format == Some(OutputFormat::Wide);
+        let is_wide = matches!(options.format, Some(OutputFormat::Wide | OutputFormat::Csv));
         let columns = var("COLUMNS").and_then(|text| text.parse().ok()).or_else(terminal_columns);
 
         Self {
@@ -251,6 +251,17 @@ impl Printer {
     pub fn is_machine_readable(&self) -> bool {
         !matches!(self.format, None | Some(OutputFormat::Table | OutputFormat::Wide))
     }
+
+    /// Returns a list's default limit if a person reads the output. A program gets no limit, because
+    /// it would mistake a truncated list for the complete one.
+    pub fn default_limit<T>(&self, limit: T) -> Option<T> {
+        let is_for_people = match &self.format {
+            None => !self.quiet,
+            Some(OutputFormat::Markdown) => true,
+            Some(_) => !self.is_machine_readable(),
+        };
+        is_for_people.then_some(limit)
+    }
 }
 
 fn pretty_json(value: &Value) -> String {
@@ -278,4 +289,31 @@ pub fn now_ms() -> u64 {
 fn terminal_columns() -> Option<u16> {
     use comfy_table::Table;
     Table::new().width()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn printer(format: Option<OutputFormat>, quiet: bool) -> Printer {
+        Printer::new(PrinterOptions { format, quiet, ..PrinterOptions::default() })
+    }
+
+    #[test]
+    fn only_output_for_people_has_a_default_limit() {
+        use OutputFormat::{Csv, Json, Jsonl, Markdown, Name, Wide, Yaml};
+        for format in [None, Some(OutputFormat::Table), Some(Wide), Some(Markdown)] {
+            assert_eq!(printer(format, false).default_limit(10), Some(10));
+        }
+        for format in [Csv, Json, Jsonl, Name, Yaml] {
+            assert_eq!(printer(Some(format), false).default_limit(10), None);
+        }
+        assert_eq!(printer(None, true).default_limit(10), None);
+    }
+
+    #[test]
+    fn csv_has_what_a_wide_table_has() {
+        let options = printer(Some(OutputFormat::Csv), false).render_options();
+        assert_eq!((options.wide, options.width), (true, None));
+    }
 }

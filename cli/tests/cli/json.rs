@@ -285,8 +285,7 @@ fn each_command_prints_one_json_document_with_api_version() {
         ("token revoke", vec!["token", "revoke", &id], 0),
         // No gate awaits approval, so the error document goes to stderr and stdout stays empty.
         ("approve", vec!["approve", &gate, "--reason", "a test"], 6),
-        // The first model had no champion.
-        ("gate diff", vec!["gate", "diff", &gate], 5),
+        ("gate diff", vec!["gate", "diff", &gate], 0),
         // No rollout is in progress.
         ("deploy promote", vec!["deploy", "promote", "tiny"], 6),
         ("deploy pause", vec!["deploy", "pause", "tiny"], 6),

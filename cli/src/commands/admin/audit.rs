@@ -38,8 +38,7 @@ pub(crate) struct Args {
     result: Option<OutcomeFilter>,
     /// Show only the newest N entries; 0 shows all
     ///
-    /// [default: 200]
-    // The default applies to tables only; structured output has all entries. See `limit`.
+    /// [default: 200 in a table or Markdown, otherwise all]
     #[arg(short = 'n', long, value_name = "N")]
     limit: Option<u32>,
 }
@@ -56,12 +55,6 @@ enum OutcomeFilter {
 
 /// Default number of entries in a table: a few screens.
 const DEFAULT_TABLE_LIMIT: u32 = 200;
-
-/// Returns the number of entries to request, 0 for all. Structured output is unlimited by default,
-/// because a script would mistake a truncated list for the complete one.
-fn limit(requested: Option<u32>, is_structured: bool) -> u32 {
-    requested.unwrap_or(if is_structured { 0 } else { DEFAULT_TABLE_LIMIT })
-}
 
 /// Formats an IP address in the canonical form used in the audit log, because coordinators compare
 /// addresses as text.
@@ -93,7 +86,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         in_project: explicit_project_flag(env),
         subject: args.about,
         result: result.to_owned(),
-        limit: limit(args.limit, env.printer.is_structured_format()),
+        limit: args.limit.or(env.printer.default_limit(DEFAULT_TABLE_LIMIT)).unwrap_or(0),
         // Include the entries of all coordinators.
         group: true,
     };
@@ -184,12 +177,6 @@ impl ListItem for v1::AuditEntry {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn audit_limit_defaults_to_all_for_machine_readable_output() {
-        assert_eq!((limit(None, false), limit(None, true)), (DEFAULT_TABLE_LIMIT, 0));
-        assert_eq!((limit(Some(7), true), limit(Some(0), false)), (7, 0));
-    }
 
     #[test]
     fn audit_address_filter_is_normalized() {

@@ -63,9 +63,9 @@ enum ReposCommand {
     Get {
         /// Repository name, from `repos ls`
         name: String,
-        /// Show at most N decisions; 0 shows all
-        #[arg(short = 'n', long, value_name = "N", default_value_t = DECISIONS_SHOWN)]
-        limit: usize,
+        /// Show at most N decisions; 0 shows all [default: 20 in a table or Markdown, otherwise all]
+        #[arg(short = 'n', long, value_name = "N")]
+        limit: Option<usize>,
     },
     /// Check a repository for new commits now (exit code 1: it has problems)
     Poll {
@@ -98,7 +98,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         ReposCommand::Get { name, limit } => {
             let client = env.client().await?;
             let repository = get(&client, &name).await?;
-            env.printer.show(&RepositoryView { repository: &repository, decision_limit: limit })?;
+            show(env, &repository, limit)?;
             super::schedules::note_next_runs(&client, env, Some(&name)).await;
             Ok(())
         }
@@ -139,8 +139,7 @@ async fn add(
     env.printer.note(&format!("added repository {}", escape_controls(&name)));
 
     let repository = wait_for_poll(&client, env, repository).await?;
-    env.printer
-        .show(&RepositoryView { repository: &repository, decision_limit: DECISIONS_SHOWN })?;
+    show(env, &repository, None)?;
     if let Some(warning) = working_copy_warning(&repository) {
         env.printer.warn(&escape_controls(&warning));
     }
@@ -231,7 +230,12 @@ async fn set(
 
     env.printer.note(&format!("changed repository {}", escape_controls(&name)));
     let repository = wait_for_poll(&client, env, repository).await?;
-    env.printer.show(&RepositoryView { repository: &repository, decision_limit: DECISIONS_SHOWN })
+    show(env, &repository, None)
+}
+
+fn show(env: &CommandContext, repository: &v1::Repository, limit: Option<usize>) -> Result<()> {
+    let decision_limit = limit.or(env.printer.default_limit(DECISIONS_SHOWN)).unwrap_or(0);
+    env.printer.show(&RepositoryView { repository, decision_limit })
 }
 
 async fn list(env: &CommandContext) -> Result<()> {
@@ -267,8 +271,7 @@ async fn poll(env: &CommandContext, name: &str) -> Result<ExitOutcome> {
     let polled =
         retry(|| async { client.repositories().poll_repository(request(&client, name)).await });
     let repository = wait_for_poll(&client, env, polled.await?).await?;
-    env.printer
-        .show(&RepositoryView { repository: &repository, decision_limit: DECISIONS_SHOWN })?;
+    show(env, &repository, None)?;
 
     Ok(if repository.polling {
         ExitOutcome::of(CliErrorKind::Pending)

@@ -85,7 +85,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     };
 
     if args.events {
-        let events = super::events::fetch_about(&client, &subject, /* limit */ 200).await?;
+        let limit = env.printer.default_limit(200).unwrap_or(0);
+        let events = super::events::fetch_about(&client, &subject, limit).await?;
         parts.push(("events", Box::new(super::events::EventList(events))));
     }
 

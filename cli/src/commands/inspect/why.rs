@@ -62,7 +62,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             Err(error) => return Err(error),
         },
     };
-    let omitted = queries.split_off(queries.len().min(EXPLAINED_TASKS_MAX));
+    let limit = env.printer.default_limit(EXPLAINED_TASKS_MAX).unwrap_or(usize::MAX);
+    let omitted = queries.split_off(queries.len().min(limit));
 
     for WhyQuery { key, similar_tasks } in queries {
         let mut response = client.why(&key).await?;

@@ -32,6 +32,7 @@ enum GateCommand {
     ///
     /// Downloads the results that the gate judged. Where the models differ in a column, both values
     /// are shown. For a metric of the whole set, such as F1, a score per example stands in.
+    /// Of a first model, which has no champion, the worst examples come first.
     Diff(diff::Args),
     /// Same as `runyard approve`, but only for a gate
     #[command(hide = true)]

@@ -16,19 +16,22 @@ pub(crate) struct Args {
     /// Which one to show if a model and a deployment share the name; by default both
     #[arg(long, value_parser = ["model", "deployment"])]
     kind: Option<String>,
-    /// Show the newest N releases, at most 1000
-    #[arg(short = 'n', long, value_name = "N", default_value_t = 50)]
-    limit: u32,
+    /// Show the newest N releases; 0 shows all [default: 50 in a table or Markdown, otherwise all]
+    #[arg(short = 'n', long, value_name = "N")]
+    limit: Option<u32>,
 }
+
+const RELEASES_SHOWN: u32 = 50;
 
 /// Runs `runyard releases`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let client = env.read_only_client().await?;
+    let limit = args.limit.or(env.printer.default_limit(RELEASES_SHOWN));
     let request = v1::ListReleasesRequest {
         project: client.project.clone(),
         name: args.name,
         kind: args.kind.unwrap_or_default(),
-        limit: args.limit,
+        limit: limit.filter(|limit| *limit > 0).unwrap_or(u32::MAX),
     };
     let history = list(&client, request).await?;
 
@@ -45,7 +48,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 /// Fetches a model's releases, newest first, to annotate other output. Returns none on an error.
 pub(super) async fn list_for_model(client: &Client, name: &str) -> Vec<v1::Release> {
     let (project, name, kind) = (client.project.clone(), name.to_owned(), "model".to_owned());
-    // A limit of 0 asks for the most that the coordinator returns.
+    // A limit of 0 asks for the coordinator's default.
     let history = list(client, v1::ListReleasesRequest { project, name, kind, limit: 0 }).await;
     history.map(|history| history.items).unwrap_or_default()
 }

@@ -27,9 +27,10 @@ pub(crate) struct Args {
     /// Show only this metric, such as `val/loss` or `train:loss`; may be repeated
     #[arg(short, long = "metric", value_name = "NAME")]
     metrics: Vec<String>,
-    /// Maximum number of points per curve; downsampling keeps spikes
-    #[arg(long, value_name = "N", default_value_t = 500)]
-    points: u32,
+    /// Maximum number of points per curve; downsampling keeps spikes [default: 500 in a chart; JSON and
+    /// YAML have up to 250,000 points, divided equally among the curves]
+    #[arg(long, value_name = "N")]
+    points: Option<u32>,
     /// Leave out the charts, and in JSON and YAML the curves' points; each metric keeps its last,
     /// lowest and highest value
     #[arg(long, conflicts_with = "points")]
@@ -53,7 +54,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         project: client.project.clone(),
         targets,
         names: args.metrics.clone(),
-        points_max: args.points,
+        points_max: args.points.or(printer.default_limit(500)).unwrap_or(u32::MAX),
         summary_only: args.no_curves
             || (printer.is_machine_readable() && !printer.is_structured_format()),
         changes: true,

@@ -16,7 +16,7 @@ use runyard_types::states::{RunState, TaskStatus};
 use serde_json::Value;
 
 use self::search::SearchArgs;
-use crate::commands::inspect::describe::format_key_values;
+use crate::commands::inspect::describe::{format_key_values, short_commit};
 use crate::commands::list::IndexedList;
 use crate::commands::projects::{AcrossProjects, list_in_all};
 
@@ -167,13 +167,14 @@ fn run_table<'a>(
             |stage: &&v1::Stage| TaskStatus::parse(&stage.state).is_some_and(TaskStatus::is_final);
         let ended_stages = run.stages.iter().filter(has_ended).count();
         let git = run.git.clone().unwrap_or_default();
+        let dirty_mark = if git.dirty && !git.commit.is_empty() { "+" } else { "" };
         table.row([
             Cell::new(&run.name),
             Cell::run_state(run),
             Cell::new(format!("{ended_stages}/{}", run.stages.len())),
             Cell::age(options, run.created_ms),
             Cell::duration(options, run.started_ms, run.ended_ms),
-            Cell::new(crate::commands::inspect::describe::short_commit(&git)),
+            Cell::with_csv(short_commit(&git), format!("{}{dirty_mark}", git.commit)),
             Cell::new(reason(run)),
             Cell::new(&git.branch),
             Cell::new(&run.principal),

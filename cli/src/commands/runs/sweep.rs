@@ -4,7 +4,7 @@ mod view;
 
 use runyard_client::CommandContext;
 use runyard_errors::{ExitOutcome, Result};
-use runyard_output::{OutputFormat, count, describe_sweep_progress, escape_controls, json_of};
+use runyard_output::{count, describe_sweep_progress, escape_controls, json_of};
 pub(crate) use view::SweepView;
 
 use crate::commands::stdin;
@@ -96,12 +96,8 @@ async fn show(args: ShowArgs, env: &CommandContext) -> Result<()> {
     let target = client.resolve_target(&stdin::expand_dash(&args.target)?).await?;
     let sweep = client.get_sweep(&target).await?;
 
-    let is_for_people = match &env.printer.format {
-        None => !env.printer.quiet,
-        Some(OutputFormat::Markdown) => true,
-        Some(_) => !env.printer.is_machine_readable(),
-    };
-    let limit = args.limit.or((is_for_people && !args.all).then_some(TRIALS_SHOWN));
+    let limit =
+        if args.all { None } else { args.limit.or(env.printer.default_limit(TRIALS_SHOWN)) };
 
     let has_failures = sweep.progress.as_ref().is_some_and(|progress| progress.failed > 0);
     let name = escape_controls(&sweep.name);

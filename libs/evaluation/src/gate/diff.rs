@@ -19,6 +19,7 @@ pub struct Diff<'a> {
     score: &'a str,
     is_stand_in: bool,
     goal: Goal,
+    has_baseline: bool,
 }
 
 /// The reason two results cannot be compared example by example.
@@ -102,7 +103,14 @@ impl<'a> Diff<'a> {
             let is_zero_worst = goal == Goal::Max && !has_negatives;
             let candidate = Scores { table: candidate, metric: candidate_metric, is_zero_worst };
             let baseline = Scores { table: baseline, metric: baseline_metric, is_zero_worst };
-            Ok::<_, String>(Self { candidate, baseline, score, is_stand_in, goal })
+            Ok::<_, String>(Self {
+                candidate,
+                baseline,
+                score,
+                is_stand_in,
+                goal,
+                has_baseline: true,
+            })
         };
 
         let is_stand_in = candidate.grouped_metric(&check.metric).is_some();
@@ -134,6 +142,16 @@ impl<'a> Diff<'a> {
                 names.join(" or ")
             ))
         })
+    }
+
+    /// Turns the diff of a first model's results with themselves into a ranking of its examples.
+    pub fn without_baseline(self) -> Self {
+        Self { has_baseline: false, ..self }
+    }
+
+    /// Returns whether there is a model to compare with.
+    pub fn has_baseline(&self) -> bool {
+        self.has_baseline
     }
 
     /// Returns the name of the per-example score.
@@ -185,6 +203,22 @@ impl<'a> Diff<'a> {
     /// Returns up to `limit` examples that got better: the largest change first, ties by ID.
     pub fn better(&self, limit: usize) -> Vec<ExampleChange> {
         self.largest_changes(-1.0, limit)
+    }
+
+    /// Returns the lists `worse` and `better`, or without a baseline the list `new`: all examples,
+    /// the worst first. Each has up to `limit` examples.
+    pub fn lists(&self, limit: usize) -> Vec<(&'static str, Vec<ExampleChange>)> {
+        if self.has_baseline {
+            return vec![("worse", self.worse(limit)), ("better", self.better(limit))];
+        }
+
+        let examples = (0..self.candidate.table.len()).filter_map(|example| self.change(example));
+        let mut examples: Vec<_> =
+            examples.map(|it| ExampleChange { baseline: None, ..it }).collect();
+        let loss = |it: &ExampleChange| self.loss(&ExampleChange { baseline: Some(0.0), ..*it });
+        examples.sort_by(|a, b| loss(b).total_cmp(&loss(a)));
+        examples.truncate(limit);
+        vec![("new", examples)]
     }
 
     /// `sign` is 1 for the examples that got worse, and -1 for those that got better.

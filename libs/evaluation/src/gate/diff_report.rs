@@ -72,14 +72,12 @@ impl DiffReport<'_> {
         };
 
         let mut items = Vec::new();
-        for (change, entries) in
-            [("worse", diff.worse(self.limit)), ("better", diff.better(self.limit))]
-        {
+        for (change, entries) in diff.lists(self.limit) {
             items.extend(entries.iter().map(|entry| {
                 json!({
                     "id": diff.candidate.table.id(entry.example),
                     "change": change,
-                    "baseline": side(diff.baseline.table, entry.example, entry.baseline),
+                    "baseline": diff.has_baseline().then(|| side(diff.baseline.table, entry.example, entry.baseline)),
                     "candidate": side(diff.candidate.table, entry.example, entry.candidate),
                 })
             }));
@@ -89,7 +87,7 @@ impl DiffReport<'_> {
             "api_version": "runyard.v1",
             "task": self.task,
             "against": self.role,
-            "baseline": self.labels[0],
+            "baseline": diff.has_baseline().then_some(self.labels[0]),
             "candidate": self.labels[1],
             "check": self.check.name,
             "metric": self.check.metric,
@@ -97,7 +95,7 @@ impl DiffReport<'_> {
             "score": diff.score(),
             "goal": diff.goal(),
             "is_share": diff.is_share(),
-            "counts": diff.counts(),
+            "counts": diff.has_baseline().then(|| diff.counts()),
             "items": items,
             "slices": self.slices.iter().take(self.limit).collect::<Vec<_>>(),
         })

@@ -139,7 +139,7 @@ fn remove(summaries: &Path) -> Result<(), BenchError> {
 
 /// Times `runyard compare`, and checks that every curve is whole and has its spike.
 fn print(cluster: &Cluster, names: &[String], points: usize) -> Result<f64, BenchError> {
-    let mut arguments = vec!["compare", "-o", "json"];
+    let mut arguments = vec!["compare", "--points", "500", "-o", "json"];
     arguments.extend(names.iter().map(String::as_str));
     let begun = Instant::now();
     let output = cluster.cli(cluster.root(), &arguments).exits(0);

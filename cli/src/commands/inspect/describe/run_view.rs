@@ -26,6 +26,13 @@ pub(crate) struct RunView {
     part: String,
 }
 
+/// How the table of a whole run lists a stage with `for-each`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ShardRows {
+    All,
+    Summary,
+}
+
 /// Returns the abbreviated commit hash, followed by `+` if the working tree was dirty.
 pub(crate) fn short_commit(git: &v1::Git) -> String {
     let short: String = git.commit.chars().take(8).collect();
@@ -95,15 +102,64 @@ impl RunView {
         stage.sweep.is_some() && (self.part.is_empty() || self.part == stage.name)
     }
 
-    fn rows(&self) -> impl Iterator<Item = (&v1::Stage, Cow<'_, v1::Task>)> {
-        self.run.stages.iter().flat_map(|stage| {
-            let tasks = if self.is_whole_sweep(stage) || stage.has_shards && self.part.is_empty() {
+    fn rows(&self, shards: ShardRows) -> impl Iterator<Item = (&v1::Stage, Cow<'_, v1::Task>)> {
+        let sums_up_shards = shards == ShardRows::Summary && self.part.is_empty();
+        self.run.stages.iter().flat_map(move |stage| {
+            let tasks = if self.is_whole_sweep(stage) || stage.has_shards && sums_up_shards {
                 task_rows(&self.run, stage)
             } else {
                 stage.tasks.iter().map(Cow::Borrowed).collect()
             };
             tasks.into_iter().map(move |task| (stage, task))
         })
+    }
+
+    fn task_table(&self, shards: ShardRows, options: &RenderOptions) -> Table {
+        let columns = [
+            Column::new("TASK"),
+            Column::new("STATE"),
+            Column::new("TOOK"),
+            Column::new("NODE"),
+            Column::new("TRY"),
+            Column::new("REASON"),
+            Column::wide_only("KIND"),
+            Column::wide_only("LABEL"),
+            Column::wide_only("NEEDS"),
+        ];
+
+        let mut table = Table::new(columns, "The run has no stages.");
+        for (stage, task) in self.rows(shards) {
+            let name = task.key.split_once('/').map_or(task.key.as_str(), |(_, rest)| rest);
+            let label =
+                if task.label.is_empty() { String::new() } else { format!(" {}", task.label) };
+            let last_attempt = task.attempts.last();
+            let nodes: Vec<&str> = last_attempt
+                .map(|attempt| attempt.workers.iter().map(|worker| worker.node.as_str()).collect())
+                .unwrap_or_default();
+            // In a sweep, `trial` holds the trial's own state.
+            let is_trial = !task.trial.is_empty();
+            let state =
+                if is_trial { &task.trial } else { runyard_output::task_state_label(&task) };
+            let has_own_reason = is_trial || !task.reason.is_empty();
+            let reason = if has_own_reason { &task.reason } else { &stage.reason };
+
+            table.row([
+                Cell::new(format!("{name}{label}")),
+                Cell::state_with_details(state, if task.cached { "cached" } else { "" }),
+                Cell::duration(options, task.started_ms, task.ended_ms),
+                Cell::new(nodes.join(",")),
+                Cell::new(if task.attempts.is_empty() {
+                    String::new()
+                } else {
+                    task.attempts.len().to_string()
+                }),
+                Cell::lines(reason),
+                Cell::new(&stage.kind),
+                Cell::new(&task.label),
+                Cell::new(stage.needs.join(",")),
+            ]);
+        }
+        table
     }
 
     fn header(&self, options: &RenderOptions) -> String {
@@ -365,56 +421,16 @@ impl Printable for RunView {
     }
 
     fn table(&self, options: &RenderOptions) -> Table {
-        let columns = [
-            Column::new("TASK"),
-            Column::new("STATE"),
-            Column::new("TOOK"),
-            Column::new("NODE"),
-            Column::new("TRY"),
-            Column::new("REASON"),
-            Column::wide_only("KIND"),
-            Column::wide_only("LABEL"),
-            Column::wide_only("NEEDS"),
-        ];
+        self.task_table(ShardRows::All, options)
+    }
 
-        let mut table = Table::new(columns, "The run has no stages.");
-        for (stage, task) in self.rows() {
-            let name = task.key.split_once('/').map_or(task.key.as_str(), |(_, rest)| rest);
-            let label =
-                if task.label.is_empty() { String::new() } else { format!(" {}", task.label) };
-            let last_attempt = task.attempts.last();
-            let nodes: Vec<&str> = last_attempt
-                .map(|attempt| attempt.workers.iter().map(|worker| worker.node.as_str()).collect())
-                .unwrap_or_default();
-            // In a sweep, `trial` holds the trial's own state.
-            let is_trial = !task.trial.is_empty();
-            let state =
-                if is_trial { &task.trial } else { runyard_output::task_state_label(&task) };
-            let has_own_reason = is_trial || !task.reason.is_empty();
-            let reason = if has_own_reason { &task.reason } else { &stage.reason };
-
-            table.row([
-                Cell::new(format!("{name}{label}")),
-                Cell::state_with_details(state, if task.cached { "cached" } else { "" }),
-                Cell::duration(options, task.started_ms, task.ended_ms),
-                Cell::new(nodes.join(",")),
-                Cell::new(if task.attempts.is_empty() {
-                    String::new()
-                } else {
-                    task.attempts.len().to_string()
-                }),
-                Cell::lines(reason),
-                Cell::new(&stage.kind),
-                Cell::new(&task.label),
-                Cell::new(stage.needs.join(",")),
-            ]);
-        }
-        table
+    fn markdown(&self, options: &RenderOptions) -> Option<String> {
+        Some(self.task_table(ShardRows::Summary, options).markdown(options))
     }
 
     fn text(&self, options: &RenderOptions) -> Option<String> {
         let header = self.header(options);
-        let table = self.table(options).render(options);
+        let table = self.task_table(ShardRows::Summary, options).render(options);
         Some(format!("{header}\n{table}{}", self.details(options)))
     }
 }

@@ -97,7 +97,7 @@ impl Printable for ModelView {
                 Cell::with_csv(format!("{} {status}", glyph(status)), &version.status)
                     .with_tone(tone(status)),
                 Cell::new(&version.run),
-                Cell::new(version.commit.chars().take(8).collect::<String>()),
+                Cell::with_csv(format!("{:.8}", version.commit), &version.commit),
                 Cell::age(options, version.created_ms),
                 Cell::new(&version.root),
                 Cell::new(&version.gate_record),

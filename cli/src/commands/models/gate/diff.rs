@@ -38,9 +38,9 @@ pub(super) struct Args {
     /// Show only these columns [default: all; in Markdown, those of the gate's `show`]
     #[arg(long, value_name = "COLUMN,…", value_delimiter = ',')]
     columns: Vec<String>,
-    /// Show at most N entries in each list; 0 shows all
-    #[arg(short = 'n', long, value_name = "N", default_value_t = EXAMPLES_SHOWN)]
-    limit: usize,
+    /// Show at most N entries in each list; 0 shows all [default: 10 in a table or Markdown, otherwise all]
+    #[arg(short = 'n', long, value_name = "N")]
+    limit: Option<usize>,
 }
 
 /// Runs `runyard gate diff`.
@@ -75,27 +75,35 @@ pub(super) async fn run(args: Args, client: &Client, env: &CommandContext) -> Re
     let baseline_sources = if args.anchor { &sources.anchor } else { &sources.champion };
     let candidate_rows =
         read_results(client, env, &record.candidate, &sources.candidate, &sources.options).await?;
-    let baseline_rows =
-        read_results(client, env, baseline, baseline_sources, &sources.options).await?;
+    let baseline_rows = match baseline {
+        Some(side) => {
+            Some(read_results(client, env, side, baseline_sources, &sources.options).await?)
+        }
+        None => None,
+    };
+    let baseline_rows = baseline_rows.as_ref().unwrap_or(&candidate_rows);
 
     let (check, diff) =
-        Diff::first_of(&candidate_rows, &baseline_rows, &checks).map_err(|problem| {
-            let scores = Diff::changed_scores(&candidate_rows, &baseline_rows);
+        Diff::first_of(&candidate_rows, baseline_rows, &checks).map_err(|problem| {
+            let scores = Diff::changed_scores(&candidate_rows, baseline_rows);
             let help = if scores.is_empty() {
                 format!("`runyard gate show {}` has the details", gate.task)
             } else {
                 format!("`--score` can compare {}", escape_controls(&scores.join(", ")))
             };
-            CliError::failed(format!(
-                "cannot compare {} with the {role}: {problem}",
-                record.candidate.label
-            ))
+            let label = &record.candidate.label;
+            CliError::failed(match baseline {
+                Some(_) => format!("cannot compare {label} with the {role}: {problem}"),
+                None => format!("cannot rank the examples of {label}: {problem}; use `--score`"),
+            })
             .help(help)
         })?;
+    let diff = if baseline.is_some() { diff } else { diff.without_baseline() };
 
     let available = diff.columns();
     let columns = chosen_columns(&available, &args.columns)?;
-    let limit = if args.limit == 0 { usize::MAX } else { args.limit };
+    let limit = args.limit.or(env.printer.default_limit(EXAMPLES_SHOWN));
+    let limit = limit.filter(|limit| *limit > 0).unwrap_or(usize::MAX);
     let has_explicit_columns = !args.columns.is_empty();
     let mut slices = diff.slices(usize::MAX);
     slices.retain(|slice| columns.contains(&slice.column));
@@ -118,8 +126,8 @@ pub(super) async fn run(args: Args, client: &Client, env: &CommandContext) -> Re
     env.printer.show(&DiffView {
         task: &gate.task,
         role,
-        labels: [&baseline.label, &record.candidate.label],
-        tables: [&baseline_rows, &candidate_rows],
+        labels: [baseline.map_or("", |side| side.label.as_str()), record.candidate.label.as_str()],
+        tables: [baseline_rows, &candidate_rows],
         check,
         diff,
         limit,
@@ -151,24 +159,27 @@ fn select_checks<'a>(record: &'a DecisionRecord, name: Option<&str>) -> Result<V
     })
 }
 
-/// Returns the role and the record of the model that the candidate is compared with.
+/// Returns the role and the record of the model that the candidate is compared with. A first model
+/// has no such record.
 fn select_baseline<'a>(
     task: &str,
     record: &'a DecisionRecord,
     is_anchor: bool,
-) -> Result<(&'static str, &'a SideRecord)> {
+) -> Result<(&'static str, Option<&'a SideRecord>)> {
     let (role, side, failure) = if is_anchor {
         ("anchor", &record.anchor, &record.anchor_broken)
     } else {
         (record.spec.champion_role(), &record.champion, &record.champion_broken)
     };
-    side.as_ref().map(|side| (role, side)).ok_or_else(|| {
-        CliError::not_found(match failure {
-            Some(reason) => format!("the {role} could not be evaluated: {}", join_lines(reason)),
-            None => format!("{task} had no {role} to compare with"),
-        })
-        .help(format!("`runyard gate show {task}` has the candidate's own figures"))
-    })
+    let problem = match (side, failure) {
+        (None, Some(reason)) => {
+            format!("the {role} could not be evaluated: {}", join_lines(reason))
+        }
+        (None, None) if is_anchor => format!("{task} had no {role} to compare with"),
+        _ => return Ok((role, side.as_ref())),
+    };
+    Err(CliError::not_found(problem)
+        .help(format!("`runyard gate show {task}` has the candidate's own figures")))
 }
 
 /// Downloads a model's results and parses them as the gate did.

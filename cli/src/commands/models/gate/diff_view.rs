@@ -14,6 +14,7 @@ use serde_json::Value;
 
 /// Maximum length of a column's value in a table that is not wide.
 const VALUE_CHARS_MAX: usize = 60;
+const CSV_TITLES: [&str; 4] = ["id", "change", "baseline", "candidate"];
 
 /// Printable view of a diff. Pairs hold the baseline model first, then the candidate.
 pub(super) struct DiffView<'a> {
@@ -36,10 +37,6 @@ pub(super) struct DiffView<'a> {
 }
 
 impl DiffView<'_> {
-    fn lists(&self) -> [(&'static str, Vec<ExampleChange>); 2] {
-        [("worse", self.diff.worse(self.limit)), ("better", self.diff.better(self.limit))]
-    }
-
     fn id(&self, change: &ExampleChange) -> &str {
         let [_, candidate] = self.tables;
         candidate.id(change.example)
@@ -120,21 +117,30 @@ impl DiffView<'_> {
             let lines: Vec<_> =
                 list.iter().map(|example| self.describe(example, columns, options.wide)).collect();
             let titles = [
-                Column::untruncated(if change == "worse" { "GOT WORSE" } else { "GOT BETTER" }),
-                self.baseline_column(),
+                Column::untruncated(match change {
+                    "worse" => "GOT WORSE",
+                    "better" => "GOT BETTER",
+                    _ => "WORST",
+                }),
+                if self.diff.has_baseline() {
+                    self.baseline_column()
+                } else {
+                    Column::wide_only("")
+                },
                 Column::untruncated("CANDIDATE"),
                 Column::wide_only_if("COLUMNS", lines.iter().all(String::is_empty)),
             ];
             let mut table = Table::new(titles, "");
             for (example, lines) in list.iter().zip(lines) {
                 let [before, after] = example.figures().map(Cell::new);
+                let before = if self.diff.has_baseline() { before } else { Cell::default() };
                 table.row([Cell::new(self.id(example)), before, after, Cell::lines(&lines)]);
             }
             table
         };
 
-        let tables =
-            self.lists().map(example_table).into_iter().chain([self.slice_table(slice_columns)]);
+        let tables = self.diff.lists(self.limit).into_iter().map(example_table);
+        let tables = tables.chain([self.slice_table(slice_columns)]);
         tables.filter(|table| !table.is_empty()).collect()
     }
 
@@ -146,17 +152,22 @@ impl DiffView<'_> {
     /// Returns a line that names the models and the check, and a line with the counts.
     fn header(&self) -> [String; 2] {
         let ([baseline, candidate], diff) = (self.labels, &self.diff);
-        let counts = diff.counts();
-        let mut sentence =
-            counts.sentence(diff.score(), diff.goal(), self.replaced_metric().as_slice());
+        let (role, check, counts) = (self.role, &self.check.name, diff.counts());
+        let (models, mut sentence, longest) = if diff.has_baseline() {
+            let replaced = self.replaced_metric();
+            let sentence = counts.sentence(diff.score(), diff.goal(), replaced.as_slice());
+            (format!("against the {role} {baseline}"), sentence, counts.worse.max(counts.better))
+        } else {
+            let sentence = format!("The examples with the worst {} come first", diff.score());
+            (format!("had no {role}"), sentence, counts.same)
+        };
         if self.check.is_goal_assumed {
             sentence.push_str(", assuming that higher is better (see --goal)");
         }
-        if counts.worse.max(counts.better) > self.limit as u64 {
+        if longest > self.limit as u64 {
             sentence.push_str(&format!("; the lists stop at {} (-n 0 shows all)", self.limit));
         }
-        let (role, check) = (self.role, &self.check.name);
-        [format!("{candidate} against the {role} {baseline}, check {check}"), sentence]
+        [format!("{candidate} {models}, check {check}"), sentence]
     }
 }
 
@@ -168,23 +179,43 @@ impl Printable for DiffView<'_> {
     }
 
     fn names(&self) -> Vec<String> {
-        self.diff.worse(self.limit).iter().map(|example| self.id(example).to_owned()).collect()
+        let first_list = self.diff.lists(self.limit).into_iter().take(1).flat_map(|(_, list)| list);
+        first_list.map(|example| self.id(&example).to_owned()).collect()
     }
 
+    /// Returns the CSV: the scores, then the candidate's value of each column. Where a listed example
+    /// has another value in the baseline's results, `baseline.NAME` follows.
     fn table(&self, _options: &RenderOptions) -> Table {
-        let titles = ["ID", "CHANGE", "BASELINE", "CANDIDATE", "COLUMNS"].map(Column::new);
-        let mut table = Table::new(titles, "No example changed.");
-        let score = |score: Option<f64>| score.map(Cell::new).unwrap_or_default();
-        for (change, list) in self.lists() {
-            for example in &list {
-                table.row([
-                    Cell::new(self.id(example)),
-                    Cell::new(change),
-                    score(example.baseline),
-                    score(example.candidate),
-                    Cell::lines(&self.describe(example, &self.columns, /* is_wide */ true)),
-                ]);
+        let mut rows = Vec::new();
+        for (change, list) in self.diff.lists(self.limit) {
+            rows.extend(list.into_iter().map(|it| (change, it, self.cells(&it, &self.columns))));
+        }
+
+        let mut titles = CSV_TITLES.map(str::to_owned).to_vec();
+        // Each field is a model's position in a pair, and a column.
+        let mut fields = Vec::new();
+        for name in self.columns.iter().filter(|name| *name != self.diff.score()) {
+            let prefix = if CSV_TITLES.contains(&name.as_str()) { "candidate." } else { "" };
+            titles.push(format!("{prefix}{name}"));
+            fields.push((1, name));
+            let differs = rows.iter().any(|(_, _, [before, after])| {
+                before.contains_key(name) && before.get(name) != after.get(name)
+            });
+            if differs {
+                titles.push(format!("baseline.{name}"));
+                fields.push((0, name));
             }
+        }
+
+        let columns = titles.iter().map(|title| Column::with_csv_title(title, title));
+        let mut table = Table::new(columns.collect::<Vec<_>>(), "");
+        for (change, example, cells) in &rows {
+            let mut row = vec![text_cell(self.id(example)), Cell::new(change)];
+            let scores = [example.baseline, example.candidate];
+            row.extend(scores.map(|score| score.map(Cell::new).unwrap_or_default()));
+            let values = fields.iter().map(|&(model, name)| cells[model].get(name));
+            row.extend(values.map(|value| text_cell(value.map_or("", String::as_str))));
+            table.row(row);
         }
         table
     }
@@ -205,4 +236,10 @@ impl Printable for DiffView<'_> {
         let parts = header.into_iter().chain(tables.iter().map(|table| table.markdown(options)));
         Some(parts.collect::<Vec<_>>().join("\n"))
     }
+}
+
+/// Returns a CSV cell that keeps its line breaks and tabs, unless it has other control characters.
+fn text_cell(text: &str) -> Cell {
+    let has_controls = text.contains(|c: char| c.is_control() && !c.is_ascii_whitespace());
+    if has_controls { Cell::new(text) } else { Cell::with_csv("", text) }
 }

@@ -11,7 +11,7 @@ use tonic::Status;
 
 use super::gate_override;
 
-const ITEMS_MAX: u32 = 1_000;
+const ITEMS_DEFAULT: u32 = 1_000;
 const DETAIL_BYTES_MAX: usize = 2_000;
 
 pub(super) fn list(
@@ -49,7 +49,7 @@ pub(super) fn list(
     }
 
     releases.sort_by_key(|release| release.created_at);
-    let limit = if request.limit == 0 { ITEMS_MAX } else { request.limit.min(ITEMS_MAX) };
+    let limit = if request.limit == 0 { ITEMS_DEFAULT } else { request.limit };
     let items = releases.iter().rev().take(limit as usize).map(|release| {
         let only_deployment = if is_of_model(release) { None } else { deployment.as_ref() };
         to_message(release, &state.release_status(release, only_deployment))
