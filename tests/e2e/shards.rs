@@ -76,6 +76,38 @@ fn only_a_new_or_changed_shard_runs_and_a_later_stage_gets_all_outputs() {
 }
 
 #[test]
+fn shards_are_named_and_paired_by_name_after_their_positions_change() {
+    let cluster = Cluster::shared(BINARY);
+    let folder = cluster.folder("named-shards");
+    let stages = r#"stages:
+  count:
+    inputs: { pets: "file:pets" }
+    for-each: pets
+    run: echo "{\"n\":$(cat inputs/pets/*)}" >> "$RUNYARD_METRICS"
+"#;
+    let cli =
+        |words: &str| cluster.cli(&folder, &words.split(' ').collect::<Vec<_>>()).exits(0).stdout;
+    let pipeline = format!("{HEAD}{stages}");
+    write_files(&folder, &[("runyard.yaml", &pipeline), ("pets/cats", "2"), ("pets/dogs", "3")]);
+    cli("run");
+    write_files(&folder, &[("pets/birds", "1")]);
+    cli("run");
+
+    for words in ["compare p-1 p-2", "metrics p-2", "metrics p-2 -o csv", "ps --sort name -o json"]
+    {
+        let shown = cli(words);
+        assert!(shown.contains("count[shard=dogs]") && !shown.contains("count[2]"), "{shown}");
+    }
+    let diff = cli("metrics diff p-1 p-2 -o csv");
+    assert!(diff.contains("\ncount[shard=cats],n,2,2,0\n"), "{diff}");
+    let cats = ["p-1/count[shard=cats]", "p-2/count[shard=cats]"];
+    let diff = cli(&format!("metrics diff {} -o csv", cats.join(" ")));
+    assert!(diff.ends_with("\n,n,2,2,0\n"), "{diff}");
+    assert_eq!(cli(&format!("compare {} -o name", cats.join(" "))), cats.join("\n") + "\n");
+    assert_eq!(cli("describe p-2 -o csv").lines().count(), 4);
+}
+
+#[test]
 fn retry_repeats_only_the_failed_shard() {
     let cluster = Cluster::shared(BINARY);
     let folder = cluster.folder("retried-shards");

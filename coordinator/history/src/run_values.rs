@@ -30,11 +30,15 @@ impl<T> ValuesByName<T> {
             return values.iter().map(|(_, value)| value).collect();
         }
 
-        let Some((qualifier, name)) = key.split_once(':') else { return Vec::new() };
-        let matches_qualifier =
-            |task: &str| task == qualifier || task.split('[').next() == Some(qualifier);
-        let values = self.0.get(name).into_iter().flatten();
-        values.filter(|(task, _)| matches_qualifier(task)).map(|(_, value)| value).collect()
+        // The names of both shards and metrics may contain colons.
+        let splits = key.match_indices(':').map(|(at, _)| (&key[..at], &key[at + 1..]));
+        let values = splits.flat_map(|(qualifier, name)| {
+            let values = self.0.get(name).into_iter().flatten();
+            values.filter(move |(task, _)| {
+                task == qualifier || task.split('[').next() == Some(qualifier)
+            })
+        });
+        values.map(|(_, value)| value).collect()
     }
 
     /// Lists each value under its name, or under its task and name unless `is_same` holds for all
@@ -75,17 +79,23 @@ pub fn is_same_param(a: &str, b: &str) -> bool {
         || both_are("false")
 }
 
+/// Returns `RUN/STAGE[shard=NAME]` if the task is a shard. The position in its key changes whenever
+/// the input gains or loses an earlier shard, so only the name identifies it across runs.
+pub fn shard_task_name(task: &Task) -> Option<String> {
+    task.shard.is_some().then(|| format!("{}[shard={}]", task.key.parent, task.label))
+}
+
 /// A task, with its name within its run.
 #[derive(Debug, Clone)]
 pub struct NamedTask<'a> {
-    /// Such as `train` or `train[2]`.
+    /// Such as `train`, `train[2]` or `embed[shard=cats]`.
     pub name: String,
     pub task: &'a Task,
 }
 
 impl<'a> NamedTask<'a> {
     pub fn new(task: &'a Task) -> Self {
-        let key = task.key.to_string();
+        let key = shard_task_name(task).unwrap_or_else(|| task.key.to_string());
         Self { name: key.split_once('/').map_or("", |(_, name)| name).to_owned(), task }
     }
 }

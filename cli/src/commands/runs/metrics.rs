@@ -122,6 +122,10 @@ async fn fetch_metrics(
         .await
 }
 
+fn task_name(series: &v1::Series) -> &str {
+    series.shard_task.as_ref().unwrap_or(&series.task)
+}
+
 struct MetricsView {
     response: v1::MetricsResponse,
     /// Print one row per point instead of one per series.
@@ -161,7 +165,7 @@ impl Printable for MetricsView {
             for series in &self.response.series {
                 for point in &series.points {
                     let mut cells = vec![
-                        Cell::new(&series.task),
+                        Cell::new(task_name(series)),
                         Cell::new(&series.name),
                         Cell::new(point.step),
                         Cell::new(point.at_ms),
@@ -192,8 +196,9 @@ impl Printable for MetricsView {
             let values: Vec<f64> = series.points.iter().map(|point| point.value).collect();
             let finite = || values.iter().copied().filter(|value| value.is_finite());
             let last = series.points.last();
+            let label = if series.shard_task.is_some() { "" } else { series.label.as_str() };
             let mut cells = vec![
-                Cell::new(format!("{} {}", series.task, series.label).trim_end()),
+                Cell::new(format!("{} {label}", task_name(series)).trim_end()),
                 Cell::new(&series.name),
                 Cell::new(last.map(|point| number(point.value)).unwrap_or_default()),
                 Cell::new(last.map(|point| point.step.to_string()).unwrap_or_default()),

@@ -11,7 +11,7 @@ use super::error::ReadModelError;
 
 /// The layout version. Increment it with every change to keys or values; a database with another
 /// version is rebuilt.
-pub(super) const LAYOUT: u8 = 10;
+pub(super) const LAYOUT: u8 = 11;
 
 /// Key of the single row that records the read model's progress.
 pub(super) const META: [u8; 2] = [LAYOUT, b'm'];

@@ -58,6 +58,20 @@ fn large_matrix_is_reduced_to_its_extremes() {
 }
 
 #[test]
+fn shards_are_listed_and_found_by_name() {
+    let (run, mut tasks) = submitted("  a: { run: x, matrix: { axes: { n: [0, 1] } } }\n");
+    for (task, (name, loss)) in tasks.iter_mut().zip([("12:00", 1.0), ("cats", 2.0)]) {
+        task.label = name.into();
+        task.shard = Some(Box::new(runyard_types::Digest::of(name.as_bytes())));
+        report(task, "loss", loss);
+    }
+    let values = values(&run, &tasks);
+    assert_eq!(listed(&values), ["lr=0.5", "a[shard=12:00]:loss=1", "a[shard=cats]:loss=2"]);
+    assert_eq!(values.metrics.get("a[shard=12:00]:loss"), [&1.0]);
+    assert_eq!(values.metrics.get("a:loss"), [&1.0, &2.0]);
+}
+
+#[test]
 fn sweep_is_represented_by_its_best_trial() {
     let (run, mut tasks) = submitted(
         "  a:\n    run: x\n    tune:\n      metric: { name: acc, goal: max }\n      trials: 500\n      \

@@ -197,7 +197,7 @@ impl Printable for DiffView<'_> {
         for name in self.columns.iter().filter(|name| *name != self.diff.score()) {
             let prefix = if CSV_TITLES.contains(&name.as_str()) { "candidate." } else { "" };
             titles.push(format!("{prefix}{name}"));
-            fields.push((1, name));
+            fields.push((1_usize, name));
             let differs = rows.iter().any(|(_, _, [before, after])| {
                 before.contains_key(name) && before.get(name) != after.get(name)
             });

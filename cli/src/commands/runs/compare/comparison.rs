@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use runyard_proto::v1::{CompareRunsResponse, ComparedRun, MetricCurve, Point};
+use runyard_proto::v1::{CompareRunsResponse, ComparedRun, ExperimentRun, MetricCurve, Point};
 use runyard_text::shorten;
 
 /// Maximum length of a title in column headings and legends.
@@ -38,13 +38,12 @@ impl RunComparison {
         let labels = summaries().map(|summary| {
             let Some(run) = summary else { return String::new() };
             if !run.title.is_empty() {
-                return format!("{} {}", run.target, shorten(&run.title, TITLE_CHARS_MAX));
+                return format!("{} {}", target_name(run), shorten(&run.title, TITLE_CHARS_MAX));
             }
 
             let label_uses = summaries().flatten().filter(|other| other.label == run.label).count();
             let has_name = run.mlflow.is_some() && !run.label.is_empty() && label_uses == 1;
-            // `target` is the name by which commands address the run.
-            if has_name { run.label.clone() } else { run.target.clone() }
+            if has_name { run.label.clone() } else { target_name(run).to_owned() }
         });
         labels.collect()
     }
@@ -84,6 +83,11 @@ impl RunComparison {
     }
 }
 
+/// Returns the name by which commands address a compared run.
+pub(super) fn target_name(run: &ExperimentRun) -> &str {
+    run.shard_target.as_ref().unwrap_or(&run.target)
+}
+
 /// Returns whether two runs have the same value, as they do with `1e-3` and `0.001`.
 fn is_same(a: Option<&str>, b: Option<&str>) -> bool {
     let (Some(a), Some(b)) = (a, b) else { return a == b };
@@ -96,12 +100,13 @@ fn is_same(a: Option<&str>, b: Option<&str>) -> bool {
     a == b || is_same_number || both_are("true") || both_are("false")
 }
 
-/// Returns whether `name`, such as `loss`, `train:loss` or `train[2]:loss`, means `curve`.
+/// Returns whether `name`, such as `loss`, `train:loss`, `train[2]:loss` or `embed[shard=cats]:loss`,
+/// means `curve`.
 pub(super) fn curve_matches_name(curve: &MetricCurve, name: &str) -> bool {
     let task = curve.task.split_once('/').map_or("", |(_, task)| task);
-    let names_task = |prefix: &str| prefix == task || Some(prefix) == task.split('[').next();
+    let stage = task.split('[').next().unwrap_or(task);
+    let shard = format!("{stage}[shard={}]", curve.label);
+    let prefix = name.strip_suffix(&curve.name).and_then(|rest| rest.strip_suffix(':'));
     name == curve.name
-        || name
-            .split_once(':')
-            .is_some_and(|(prefix, metric)| names_task(prefix) && metric == curve.name)
+        || prefix.is_some_and(|prefix| [task, stage, shard.as_str()].contains(&prefix))
 }

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::changes::{self, Markup};
 use super::chart;
-use super::comparison::{RunComparison, RunCurve};
+use super::comparison::{RunComparison, RunCurve, target_name};
 use crate::commands::inspect::describe::format_key_values;
 
 /// Maximum number of charts unless metrics are named.
@@ -25,7 +25,7 @@ impl Printable for RunComparison {
 
     fn names(&self) -> Vec<String> {
         let summaries = self.response.items.iter().flat_map(|item| &item.summary);
-        summaries.map(|run| run.target.clone()).collect()
+        summaries.map(|run| target_name(run).to_owned()).collect()
     }
 
     /// Returns one row per run, for CSV.
@@ -45,7 +45,7 @@ impl Printable for RunComparison {
         for (index, item) in self.response.items.iter().enumerate() {
             let Some(run) = &item.summary else { continue };
             let mut cells =
-                vec![Cell::new(&run.target), Cell::new(&run.label), Cell::state(&run.state)];
+                vec![Cell::new(target_name(run)), Cell::new(&run.label), Cell::state(&run.state)];
             cells.extend(params.iter().map(|(_, values)| Cell::new(values[index].unwrap_or(""))));
             for curves in metrics.values() {
                 // Of a task's curves of one metric, the last has the task's last value.
@@ -219,10 +219,13 @@ fn titled_chart(
             .strip_suffix(&run_curve.curve.name)
             .unwrap_or("")
             .trim_end_matches(':');
+        let (run, label) = (&labels[run_curve.run_index], &run_curve.curve.label);
+        let shard = format!("[shard={label}]");
+        let is_named = task.contains(&shard) || run.contains(&shard);
         let mut words = vec![
-            labels[run_curve.run_index].clone(),
+            run.clone(),
             task.to_owned(),
-            run_curve.curve.label.clone(),
+            if is_named { String::new() } else { label.clone() },
             run_curve.curve.source.clone(),
         ];
         words.retain(|word| !word.is_empty());

@@ -8,7 +8,7 @@ use runyard_output::{Cell, Column, Printable, RenderOptions, Table, number};
 use runyard_proto::v1;
 use serde_json::{Value, json};
 
-use super::fetch_metrics;
+use super::{fetch_metrics, task_name};
 
 /// Points requested per series. Only the last is used, and downsampling always keeps it.
 const POINTS: u32 = 2;
@@ -60,10 +60,12 @@ fn last_values(series: &[v1::Series], target: &RunTarget) -> BTreeMap<SeriesKey,
     let target_key = target.key();
     let relative_task = |task: &str| match task.strip_prefix(&target_key) {
         Some(rest) => rest.trim_start_matches('/').to_owned(),
+        // The target is one task, which it names by position.
+        None if target.subpath.contains('[') => String::new(),
         None => task.to_owned(),
     };
     let values = series.iter().filter_map(|series| {
-        Some(((relative_task(&series.task), series.name.clone()), series.points.last()?.value))
+        Some(((relative_task(task_name(series)), series.name.clone()), series.points.last()?.value))
     });
     values.collect()
 }
@@ -163,8 +165,8 @@ mod tests {
 
     fn series(task: &str, name: &str, values: &[f64]) -> v1::Series {
         let points = values.iter().map(|value| v1::Point { value: *value, ..Default::default() });
-        let (task, name, label) = (task.into(), name.into(), String::new());
-        v1::Series { task, name, points: points.collect(), label, source: String::new() }
+        let (task, name) = (task.into(), name.into());
+        v1::Series { task, name, points: points.collect(), ..Default::default() }
     }
 
     #[test]

@@ -19,6 +19,7 @@ fn response() -> v1::MetricsResponse {
             name: "loss".into(),
             label: String::new(),
             source: String::new(),
+            shard_task: None,
             points: vec![point(0, 2.0), point(1, f64::NAN), point(2, 0.5)],
         }],
         devices: vec![v1::DeviceSeries {

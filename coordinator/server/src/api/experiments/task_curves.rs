@@ -6,7 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_history::curves::{AttemptSelection, CurveSample, TaskCurves, metric_name};
-use runyard_history::run_values::{NamedTask, RunValues, qualified_name, representative_tasks};
+use runyard_history::run_values::{
+    NamedTask, RunValues, qualified_name, representative_tasks, shard_task_name,
+};
 use runyard_history::search::SearchRow;
 use runyard_pipeline::Goal;
 use runyard_proto::v1::{ComparedRun, ExperimentRun, MetricCurve, Point};
@@ -111,6 +113,7 @@ fn target_summary(state: &State, target: &ResolvedTarget<'_>, run: Option<&Run>)
         let state = outcome.map_or(TaskState::Active, TaskState::from_outcome);
         ExperimentRun {
             label: task.label.clone(),
+            shard_target: shard_task_name(task).map(|name| format!("{name}.{number}{suffix}")),
             created_ms: attempt.map_or(0, |attempt| attempt.placed_at.0),
             ended_ms: attempt.and_then(|attempt| attempt.ended_at).map_or(0, |at| at.0),
             ..base_summary(format!("{}.{number}{suffix}", task.key), state.as_str())
@@ -132,6 +135,7 @@ fn target_summary(state: &State, target: &ResolvedTarget<'_>, run: Option<&Run>)
         }
         ResolvedTarget::Task(task) => ExperimentRun {
             label: task.label.clone(),
+            shard_target: shard_task_name(task),
             ended_ms: task.ended_at.map_or(0, |at| at.0),
             ..base_summary(task.key.to_string(), task.state.as_str())
         },

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use runyard_history::curves::{AttemptSelection, TaskCurves, metric_name};
+use runyard_history::run_values::shard_task_name;
 use runyard_proto::v1::{DeviceSeries, DeviceUse, MetricsRequest, MetricsResponse, Point, Series};
 use runyard_requests::grpc_status::{self, proposal_status};
 use runyard_requests::names;
@@ -87,6 +88,7 @@ fn read_metrics(target: &CurveTarget, request: &MetricsRequest) -> Result<Metric
             let source = curves.metrics.get(&key).map(|it| it.source.clone()).unwrap_or_default();
             response.series.push(Series {
                 task: task.key.to_string(),
+                shard_task: shard_task_name(task),
                 name,
                 points,
                 label,
