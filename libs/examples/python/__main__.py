@@ -13,13 +13,14 @@ import sys
 import time
 import types
 from collections.abc import Callable
+from itertools import islice
 from pathlib import Path
 from typing import Any
 
 import runyard_examples
 import runyard_rows
 from runyard_asking import Progress, ScoringError, ask_all
-from runyard_rows import Example, Settings
+from runyard_rows import Example, Rows, Settings
 
 # `runyard evaluate --limit` prints this many answers.
 SHOWN_ANSWERS = 5
@@ -69,9 +70,8 @@ class Observer:
         # These clients connect without Python's sockets.
         return self.has_connected or "grpc" in sys.modules or "pycurl" in sys.modules
 
-    def other_files(self, examples: list[Example], script: Script) -> list[str]:
-        """Returns the files that may have changed a score without changing an example."""
-        named = {os.path.normpath(example.values[name]) for example in examples for name in example.files}
+    def other_files(self, named: set[str], script: Script) -> list[str]:
+        """Returns the files that may have changed a score without changing an example. The examples name `named`."""
         # An imported module is read from its source or from its cache.
         files = {path for path in self.read if not path.endswith((".py", ".pyc"))}
         if script.scorer_source:
@@ -125,7 +125,10 @@ def ask(example: Example, script: Script, classes: set[str], settings: Settings)
     """Sets the example's answer and columns."""
     returned = runyard_examples._returned
     returned.path = None
-    answer = script.predict({name: value for name, value in example.values.items() if name != settings.label})
+    question = {name: value for name, value in example.values.items() if name != settings.label}
+    started = time.perf_counter()
+    answer = script.predict(question)
+    milliseconds = round((time.perf_counter() - started) * 1000, 4)
     if isinstance(answer, bytes):
         answer = runyard_examples._save(answer)
 
@@ -143,12 +146,12 @@ def ask(example: Example, script: Script, classes: set[str], settings: Settings)
         if not script.score_all:
             check_metric(scores, "score", settings)
         columns.update(scores)
+    columns[runyard_rows.TIME_COLUMN] = milliseconds
     example.answer, example.columns = answer if script.score_all else None, columns
 
 
-def group_table(examples: list[Example], rows: list[dict[str, Any]], score_all: Callable[..., Any], settings: Settings) -> list[dict[str, Any]]:
+def group_table(examples: list[Example], groups: list[str], score_all: Callable[..., Any], settings: Settings) -> list[dict[str, Any]]:
     """Scores all examples, and then all without each group."""
-    groups = runyard_rows.assign_groups(rows)
     left_out = ["none", *sorted(set(groups))]
     progress = Progress("scored", "subsets for the confidence interval", len(left_out))
     table = []
@@ -186,41 +189,42 @@ def main() -> None:
         examples = runyard_rows.script_examples(script.examples(), settings)
     else:
         examples = runyard_rows.read_examples(prepared / "examples.jsonl", settings)
-    classes = {example.label_text for example in examples if example.label_text is not None}
-    # `runyard evaluate --limit` takes evenly spaced examples, because a folder is sorted by class.
-    limit = min(settings.limit or len(examples), len(examples))
-    examples = [examples[index * len(examples) // limit] for index in range(limit)]
 
     def ask_and_check(example: Example) -> None:
-        ask(example, script, classes, settings)
+        ask(example, script, examples.classes, settings)
         observer.check_files()
 
+    results = Path(os.environ["RUNYARD_RESULTS"])
+    rows, kept = Rows(results), []
+    answered: set[str] = set()
+    named: set[str] = set()
     started = time.monotonic()
-    ask_all(examples, ask_and_check, settings.in_flight, needs_every_answer=script.score_all is not None)
+    for example in ask_all(examples, ask_and_check, settings.in_flight, needs_every_answer=script.score_all is not None):
+        rows.add(runyard_rows.row_of(example, settings))
+        answered.update(example.columns)
+        named.update(os.path.normpath(example.values[name]) for name in example.files)
+        if script.score_all:
+            kept.append(example)
     seconds = time.monotonic() - started
     if "RUNYARD_SERVER_URL" in os.environ and not observer.may_have_asked():
         raise SystemExit("error: the stage has `server:`, but predict() never asked it; use post_json(), post_form() or post_file()")
 
-    results = Path(os.environ["RUNYARD_RESULTS"])
-    rows = [runyard_rows.row_of(example, settings) for example in examples]
-    answered = {name for example in examples for name in example.columns}
-    retried, failed = (sum(name in row for row in rows) for name in ("retried", "error"))
-    if retried:
-        rows = [{**row, "retried": row.get("retried", 0)} for row in rows]
+    groups = []
     if script.score_all:
-        groups = group_table(examples, rows, script.score_all, settings)
-        runyard_rows.write_table(results / "groups.csv", groups)
-        answered.update(groups[0])
-        print("score_all(): " + ", ".join(f"{name} {value:.4g}" for name, value in groups[0].items() if name != "without_group"))
+        groups = runyard_rows.assign_groups(rows)
+        table = group_table(kept, groups, script.score_all, settings)
+        runyard_rows.write_table(results / "groups.csv", list({name: None for row in table for name in row}), table)
+        print("score_all(): " + ", ".join(f"{name} {value:.4g}" for name, value in table[0].items() if name != "without_group"))
     observer.check_files()
-    runyard_rows.write_table(results / "rows.csv", rows)
-    runyard_rows.write_column_digests(results / "columns.sha256", examples, script.scorer_source, observer.other_files(examples, script), settings)
+    rows.write(results / "rows.csv", groups)
+    runyard_rows.write_column_digests(results / "columns.sha256", examples, script.scorer_source, observer.other_files(named, script), settings)
 
+    count, retried, failed = (rows.counts[name] for name in ("id", "retried", "error"))
     if settings.limit:
-        for row in rows[:: max(1, len(rows) // SHOWN_ANSWERS)][:SHOWN_ANSWERS]:
-            print(f"{row['source']}: " + ", ".join(f"{name} {value!r}" for name, value in row.items() if name == "y_true" or name in answered))
+        for row in islice(islice(rows, 0, None, max(1, count // SHOWN_ANSWERS)), SHOWN_ANSWERS):
+            print(f"{row['source']}: " + ", ".join(f"{name} {value!r}" for name, value in row.items() if name == "y_true" or name in answered - {runyard_rows.TIME_COLUMN}))
     repeated = f", and {retried} succeeded only when repeated alone" if retried else ""
-    print(f"asked about {len(rows)} examples in {seconds:.1f} s; {failed} failed{repeated}")
+    print(f"asked about {count} examples in {seconds:.1f} s; {failed} failed{repeated}")
 
 
 if __name__ == "__main__":

@@ -5,16 +5,20 @@ from __future__ import annotations
 import threading
 import time
 import traceback
+import zlib
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from itertools import islice
 
 from runyard_examples import NoAnswer
-from runyard_rows import Example
+from runyard_rows import Example, Examples
 
 # The evaluation ends if this many examples fail before any succeeds.
 FIRST_FAILURES_MAX = 10
 # The log names this many failed examples.
 LOGGED_FAILURES_MAX = 20
+# This many examples are in memory for each that may be in flight. At the end of a batch, fewer are in flight.
+BATCH_ROUNDS = 256
 FIRST_PROGRESS_SECONDS = 3
 PROGRESS_SECONDS = 10
 
@@ -74,15 +78,19 @@ def ask_until_failure(pending: deque[Example], ask: Callable[[Example], None], i
     return failures
 
 
-def ask_all(examples: list[Example], ask: Callable[[Example], None], in_flight: int, needs_every_answer: bool) -> None:
-    """Calls `ask` for each example. One that fails twice gets the column `error`."""
-    progress = Progress("asked about", "examples", len(examples))
-    pending = deque(examples)
-    failure_count = retry_count = burst = 0
+def ask_all(examples: Examples, ask: Callable[[Example], None], in_flight: int, needs_every_answer: bool) -> Iterator[Example]:
+    """Calls `ask` for each example, and yields them in order. One that fails twice gets the column `error`."""
+    progress = Progress("asked about", "examples", len(examples.positions))
+    unasked = map(examples.get, examples.positions)
+    batch = list(islice(unasked, BATCH_ROUNDS * in_flight))
+    pending = deque(batch)
+    failure_count = retry_count = 0
     while pending:
-        # A request that fails while it is the only one in flight says nothing about load.
-        burst = burst + 1 if in_flight > 1 else 1
-        for example, first_error in ask_until_failure(pending, ask, in_flight, progress):
+        failures = ask_until_failure(pending, ask, in_flight, progress)
+        # The gate counts the different numbers of all shards, so an ID numbers the burst. A request
+        # that fails while it is the only one in flight says nothing about load.
+        burst = 1 + (zlib.crc32(failures[0][0].id.encode(errors="replace")) if failures and in_flight > 1 else 0)
+        for example, first_error in failures:
             if not isinstance(first_error, Exception):
                 raise first_error
             try:
@@ -109,7 +117,11 @@ def ask_all(examples: list[Example], ask: Callable[[Example], None], in_flight: 
                 example.columns = {"error": describe(error)}
                 if failure_count <= LOGGED_FAILURES_MAX:
                     print(f"predict() failed on the example at {example.source}: {describe(error)}", flush=True)
-                if failure_count == progress.done + 1 == min(FIRST_FAILURES_MAX, len(examples)):
+                if failure_count == progress.done + 1 == min(FIRST_FAILURES_MAX, progress.total):
                     traceback.print_exc()
                     raise SystemExit(f"error: predict() failed on the first {failure_count} examples; the last: {describe(error)}") from None
             progress.advance()
+        if not pending:
+            yield from batch
+            batch = list(islice(unasked, BATCH_ROUNDS * in_flight))
+            pending.extend(batch)

@@ -6,10 +6,14 @@ import csv
 import hashlib
 import json
 import math
+import os
+import tempfile
 import zlib
+from array import array
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import accumulate
 from pathlib import Path
 from typing import Any
 
@@ -20,8 +24,12 @@ GROUP_COUNT = 20
 # A row shows this many of its example's columns besides the files, each cut to this length.
 SHOWN_COLUMNS_MAX = 20
 SHOWN_CHARS_MAX = 300
+# The shown columns of all rows may have this size, so that a gate can read the results of a large test.
+SHOWN_BYTES_MAX = 64 << 20
+# A gate that checks `latency_ms` reads this column under that name. Any other ignores it.
+TIME_COLUMN = "runyard.latency_ms"
 # The columns that the runner writes itself.
-RESERVED = {"id", "source", "error", "retried", "answer", "answer_file", "target_hash", "jackknife_group", "without_group"}
+RESERVED = {"id", "source", "error", "retried", "answer", "answer_file", "target_hash", "jackknife_group", "without_group", TIME_COLUMN}
 
 
 @dataclass
@@ -57,12 +65,80 @@ class Example:
     columns: dict[str, Any] = field(default_factory=dict)
 
 
-def read_examples(path: Path, settings: Settings) -> list[Example]:
-    with path.open(encoding="utf-8", newline="\n") as file:
-        return complete([Example(**json.loads(line)) for line in file], settings.hashed_columns, settings)
+class Examples:
+    """The examples to ask about. Each is loaded when it is needed, so that a large test fits in memory."""
+
+    def __init__(self, load: Callable[[int], Example], count: int, hashed_columns: list[str] | None, settings: Settings) -> None:
+        self.load = load
+        self.ids: list[str] = []
+        self.names: dict[str, Any] = {}
+        # The labels, if the metric needs probabilities.
+        self.classes: set[str] = set()
+        copies: Counter[str] = Counter()
+        for example in map(load, range(count)):
+            if hashed_columns is not None:
+                # The scripts of release 0.5.0 hashed in the same way, so their examples keep their IDs.
+                values = {name: canonical(example.values[name], settings) for name in hashed_columns if name in example.values}
+                key = hashlib.sha256(json.dumps(values, sort_keys=True, default=serializable).encode()).hexdigest()[:12]
+                copies[key] += 1
+                example.id = f"{key}-{copies[key]}"
+            self.ids.append(example.id)
+            self.names.update(dict.fromkeys(example.values))
+            if settings.is_probability and example.label_text is not None:
+                self.classes.add(example.label_text)
+        # `runyard evaluate --limit` takes evenly spaced examples, because a folder is sorted by class.
+        limit = min(settings.limit or count, count)
+        self.positions: Sequence[int] = array("q", (index * count // limit for index in range(limit)))
+
+    def get(self, position: int) -> Example:
+        """Returns an example with its ID and all columns."""
+        example = self.load(position)
+        example.id, example.values = self.ids[position], {**self.names, **example.values}
+        return example
 
 
-def script_examples(rows: Iterable[Any], settings: Settings) -> list[Example]:
+class Rows:
+    """The rows of the results, which wait in a file until all their columns are known."""
+
+    def __init__(self, folder: Path) -> None:
+        self.file = tempfile.TemporaryFile("w+", dir=folder)  # noqa: SIM115 (it lasts as long as the process)
+        self.counts: Counter[str] = Counter()
+        self.shown_bytes: Counter[str] = Counter()
+
+    def add(self, row: dict[str, Any]) -> None:
+        self.file.write(json.dumps(row) + "\n")
+        self.counts.update(row.keys())
+        for name, value in row.items():
+            if name == "answer" or name.startswith("example."):
+                self.shown_bytes[name] += len(str(value).encode(errors="replace"))
+
+    def __iter__(self) -> Iterator[dict[str, Any]]:
+        self.file.seek(0)
+        return map(json.loads, self.file)
+
+    def write(self, path: Path, groups: list[str]) -> None:
+        """Writes the table without the largest shown columns that do not fit. `groups` is empty, or has each row's."""
+        names = [*self.counts, *(["jackknife_group"] if groups else [])]
+        while sum(self.shown_bytes.values()) > SHOWN_BYTES_MAX:
+            largest = self.shown_bytes.most_common(1)[0][0]
+            print(f"the results leave out `{largest}` because of its size; `source` says where each example is")
+            names.remove(largest)
+            del self.shown_bytes[largest]
+        write_table(path, names, ({"retried": 0, **row, "jackknife_group": groups and groups[index]} for index, row in enumerate(self)))
+
+
+def read_examples(path: Path, settings: Settings) -> Examples:
+    with path.open("rb") as file:
+        starts = array("q", accumulate(map(len, file), initial=0))
+    descriptor = os.open(path, os.O_RDONLY)
+
+    def load(line: int) -> Example:
+        return Example(**json.loads(os.pread(descriptor, starts[line + 1] - starts[line], starts[line])))
+
+    return Examples(load, len(starts) - 1, settings.hashed_columns, settings)
+
+
+def script_examples(rows: Iterable[Any], settings: Settings) -> Examples:
     """Checks what the script's examples() returns."""
     examples = []
     for number, row in enumerate(rows, 1):
@@ -80,26 +156,11 @@ def script_examples(rows: Iterable[Any], settings: Settings) -> list[Example]:
     if not examples:
         raise SystemExit("error: examples() returned no example")
     if not any(example.id for example in examples):
-        return complete(examples, [name for name in examples[0].values if name != settings.label], settings)
+        return Examples(examples.__getitem__, len(examples), [name for name in examples[0].values if name != settings.label], settings)
     repeated, count = Counter(example.id for example in examples).most_common(1)[0]
     if count > 1 or not all(example.id for example in examples):
         raise SystemExit(f"error: each example of examples() needs an `id` of its own, or none has one; {count} have `{repeated}`")
-    return complete(examples, None, settings)
-
-
-def complete(examples: list[Example], hashed_columns: list[str] | None, settings: Settings) -> list[Example]:
-    """Gives each example all columns, and its ID if that is a hash."""
-    names = dict.fromkeys(name for example in examples for name in example.values)
-    copies: Counter[str] = Counter()
-    for example in examples:
-        if hashed_columns is not None:
-            # The scripts of release 0.5.0 hashed in the same way, so their examples keep their IDs.
-            values = {name: canonical(example.values[name], settings) for name in hashed_columns if name in example.values}
-            key = hashlib.sha256(json.dumps(values, sort_keys=True, default=serializable).encode()).hexdigest()[:12]
-            copies[key] += 1
-            example.id = f"{key}-{copies[key]}"
-        example.values = {name: example.values.get(name) for name in names}
-    return examples
+    return Examples(examples.__getitem__, len(examples), None, settings)
 
 
 def serializable(value: Any) -> Any:
@@ -231,35 +292,30 @@ def row_of(example: Example, settings: Settings) -> dict[str, Any]:
     return {**row, "source": example.source}
 
 
-def assign_groups(rows: list[dict[str, Any]]) -> list[str]:
-    """Gives each row its group, which is the same for every model. A cluster stays together."""
+def assign_groups(rows: Rows) -> list[str]:
+    """Returns each row's group, which is the same for every model. A cluster stays together."""
     groups = [str(row.get("cluster_id", row["id"])) for row in rows]
     if len(set(groups)) > 2 * GROUP_COUNT:
-        groups = [str(zlib.crc32(group.encode()) % GROUP_COUNT) for group in groups]
-    else:
-        # A name could be `none`, or look like a number.
-        groups = [f"g{zlib.crc32(group.encode())}" for group in groups]
-    for row, group in zip(rows, groups):
-        row["jackknife_group"] = group
-    return groups
+        return [str(zlib.crc32(group.encode()) % GROUP_COUNT) for group in groups]
+    # A name could be `none`, or look like a number.
+    return [f"g{zlib.crc32(group.encode())}" for group in groups]
 
 
-def write_table(path: Path, rows: list[dict[str, Any]]) -> None:
+def write_table(path: Path, names: list[str], rows: Iterable[dict[str, Any]]) -> None:
     with path.open("w", encoding="utf-8", errors="replace", newline="") as file:
-        writer = csv.DictWriter(file, list({name: None for row in rows for name in row}))
+        writer = csv.DictWriter(file, names, extrasaction="ignore")
         writer.writeheader()
         writer.writerows(rows)
 
 
-def write_column_digests(path: Path, examples: list[Example], scorer_source: str, other_files: list[str], settings: Settings) -> None:
+def write_column_digests(path: Path, examples: Examples, scorer_source: str, other_files: list[str], settings: Settings) -> None:
     """Lets the gate see whether the columns of an earlier test are unchanged."""
-    ordered = sorted(examples, key=lambda example: example.id)
     # Only a stage with a server compares these digests, and any other reads its whole model.
     scorer = scorer_source + ("" if settings.loads_model else "".join(map(file_digest, other_files)))
     lines = [f"{hashlib.sha256(scorer.encode()).hexdigest()}  score()\n"]
-    for name in examples[0].values:
-        digest = hashlib.sha256(b"label" if name == settings.label else b"")
-        for example in ordered:
+    digests = {name: hashlib.sha256(b"label" if name == settings.label else b"") for name in examples.names}
+    for example in map(examples.get, sorted(examples.positions, key=examples.ids.__getitem__)):
+        for name, digest in digests.items():
             digest.update(f"{example.id}\0{value_digest(example, name, settings)}".encode())
-        lines.append(f"{digest.hexdigest()}  {json.dumps(name)[1:-1]}\n")
+    lines += [f"{digest.hexdigest()}  {json.dumps(name)[1:-1]}\n" for name, digest in digests.items()]
     path.write_text("".join(lines))

@@ -62,13 +62,40 @@ def predict(example):
 ";
     let outcome =
         numbers(16, ", in-flight: 8").run(&format!("{SERVER}{script}")).expect("succeeds");
-    assert_eq!(outcome.column("retried").concat(), "0001000000000000");
+    let is_retried: Vec<_> = outcome.column("retried").iter().map(|it| it != "0").collect();
+    assert_eq!(is_retried, (0..16).map(|x| x == 3).collect::<Vec<_>>());
     assert!(outcome.column("error")[9].contains("POST / returned 500"), "{outcome:?}");
     assert!(
         outcome.log.contains("1 failed, and 1 succeeded only when repeated alone"),
         "{}",
         outcome.log
     );
+}
+
+#[test]
+fn bursts_of_different_shards_have_different_numbers_unless_one_request_is_in_flight() {
+    let script =
+        "tried = set()\ndef predict(e):\n  if not tried: tried.add(1); raise OSError\n  return 1";
+    let burst = |id: &str, in_flight: u32| {
+        let table = format!("x,y\n{id},1\n");
+        let keys = format!("from: t.csv, id: x, label: y, in-flight: {in_flight}");
+        Project::new(&[("t.csv", &table)], &keys).run(script).expect("succeeds").column("retried")
+    };
+    assert_ne!(burst("a", 8), burst("b", 8));
+    assert_eq!(burst("a", 1), burst("b", 1));
+}
+
+#[test]
+fn time_of_each_request_leaves_out_its_scoring() {
+    let script = "
+import time
+clock = [0]
+time.perf_counter = lambda: clock[0]
+def predict(example): clock[0] += example['x']; return 1
+def score(example, answer): clock[0] += 9; return {'hit': 1}
+";
+    let outcome = numbers(3, "").run(script).expect("succeeds");
+    assert_eq!(outcome.column("runyard.latency_ms"), ["0", "1000", "2000"]);
 }
 
 #[test]

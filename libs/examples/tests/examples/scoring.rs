@@ -136,3 +136,20 @@ fn scorers_digest_covers_the_files_and_modules_that_the_script_uses() {
         [false, false, true]
     );
 }
+
+#[test]
+fn large_test_is_not_held_in_memory_and_its_largest_column_is_not_shown() {
+    let script = "
+import gc, runyard_rows
+runyard_rows.SHOWN_BYTES_MAX = 3000
+def predict(example):
+    if example['x'] == 999 and sum(type(it) is runyard_rows.Example for it in gc.get_objects()) > 500:
+        raise SystemExit('too many examples are in memory')
+    return example['x']
+";
+    let outcome = labelled(&["1"; 1000], "metric: accuracy").run(script).expect("succeeds");
+    assert_eq!(outcome.column("y_pred"), outcome.column("id"));
+    assert_eq!(outcome.column("example.speaker").len(), 1000);
+    assert!(!outcome.files["rows.csv"].contains("example.x"));
+    assert!(outcome.log.contains("leave out `example.x`"), "{}", outcome.log);
+}
