@@ -46,12 +46,6 @@ impl GateMetric {
         KnownMetric::of(&self.name).is_some_and(|it| it.lower_is_better != self.lower_is_better)
     }
 
-    /// Returns whether the evaluation measures a time, which another day's figures cannot stand in for.
-    pub(crate) fn is_time(&self) -> bool {
-        let goal = if self.lower_is_better { Goal::Min } else { Goal::Max };
-        runyard_pipeline::is_measured_time(&self.name, goal)
-    }
-
     /// Parses a metric's name.
     ///
     /// # Errors

@@ -72,6 +72,6 @@ pub use options::{ErrorRows, Missing, OptionError, ResultsOptions};
 pub(crate) use predictions::Labels;
 pub(crate) use predictions::Predictions;
 pub use recorded::parse_recorded;
-pub use runner::{COLUMN_DIGESTS_FILE, EXAMPLE_COLUMN_PREFIX, only_added_columns};
+pub use runner::{COLUMN_DIGESTS_FILE, EXAMPLE_COLUMN_PREFIX, TIME_METRIC, only_added_columns};
 pub(crate) use seed_column::{ABSENT_PERCENT_MAX, COLUMN_SEEDS_MAX, SeedSplit};
 pub use table::{Metric, Origin, Table, TableNotes};

@@ -15,7 +15,7 @@ mod graph;
 mod holdouts;
 mod launchers;
 mod links;
-pub(crate) mod metrics;
+mod metrics;
 mod overlap;
 mod pull_request_params;
 mod registration;
@@ -43,6 +43,7 @@ pub(crate) fn check(cx: &mut ReadContext<'_>, mut draft: PipelineDraft) -> Optio
     expressions::check(cx, &mut draft);
     links::check(cx, &draft);
     baselines::set_defaults(&mut draft);
+    metrics::measure_times_in_each_run(&mut draft);
     gates::check(cx, &draft);
     holdouts::check(cx, &draft);
     test_definitions::check(cx, &draft);

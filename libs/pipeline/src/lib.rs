@@ -56,7 +56,6 @@ pub use runyard_pipeline_model::*;
 pub use approvals::retain_stages;
 pub use bundle::{imported_paths, main_file_text, resolve_import_path};
 pub use changed_gates::changed_gates;
-pub use check::metrics::is_measured_time;
 pub use codes::{Code, codes, explain};
 pub use diagnostic::{Diagnostic, Label, Severity};
 pub use env::{

@@ -4,6 +4,7 @@
 
 use runyard_blobs::BlobStore;
 use runyard_evaluation::gate::{BaselineEvaluation, GateSpec, Remark};
+use runyard_evaluation::results::{ResultsOptions, TIME_METRIC};
 use runyard_leader::release::{RunInState, check_first_model};
 use runyard_leader::resolve::model_version;
 use runyard_pipeline::{Against, Gate, IfNone, ModelRef};
@@ -234,9 +235,11 @@ pub(super) fn prepare(
         let model = job_baseline(evaluation, found)?;
         Ok(JobAnchor { checks: anchor.checks.clone(), model, evaluation: how })
     });
+    let reads_times = stage.examples.is_some()
+        && spec.checks.iter().any(|check| check.metric.to_lowercase().contains(TIME_METRIC));
     let job = GateJob {
         spec,
-        options: results_options(stage),
+        options: ResultsOptions { reads_times, ..results_options(stage) },
         candidate,
         champion: job_baseline(evaluation, champion)?,
         anchors: anchors.collect::<Result<_, String>>()?,

@@ -98,6 +98,7 @@ pub(super) fn results_options(evaluation: &pipeline::Stage) -> ResultsOptions {
         },
         columns: results.columns,
         error_rows_max: results.error_rows_max,
+        reads_times: false,
     }
 }
 

@@ -14,7 +14,7 @@ use super::id_rules::IdRules;
 use super::options::ResultsOptions;
 use super::raw::RawTable;
 use super::row_numbers::add_row_numbers;
-use super::runner::{COLUMN_DIGESTS_FILE, mark_display_columns};
+use super::runner::{COLUMN_DIGESTS_FILE, mark_display_columns, take_times};
 use super::scores::LoneProbability;
 use super::table::Table;
 use super::{lm_eval, promptfoo, win_rate};
@@ -163,6 +163,7 @@ impl<'a> ResultsReader<'a> {
             }
             ParsedFile::Rows(mut raw) => {
                 raw.matrix_axes = axes.to_vec();
+                take_times(&mut raw, self.options);
                 match lm_eval::task_of_file(without_compression_suffix(file)) {
                     Some(task) if self.options.id.is_none() => {
                         self.lm_eval_samples.push((task.to_owned(), raw));

@@ -22,6 +22,9 @@ pub struct ResultsOptions {
     /// The largest share of rows that `error-rows: drop` may remove; 5% if unset.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error_rows_max: Option<f64>,
+    /// Whether the times that Runyard's runner has measured are read. They make equal models' results differ.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub reads_times: bool,
 }
 
 impl ResultsOptions {

@@ -5,13 +5,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::options::ResultsOptions;
 use super::raw::{ColumnHint, RawTable};
 
 /// The file with a line `DIGEST  NAME` for each column of the test data.
 pub const COLUMN_DIGESTS_FILE: &str = "columns.sha256";
 /// Starts the names of the columns that repeat an example's own data, for display.
 pub const EXAMPLE_COLUMN_PREFIX: &str = "example.";
-/// Where the first request failed and was repeated alone, the number of that burst of failures, from 1.
+/// The metric for the time that `predict` took.
+pub const TIME_METRIC: &str = "latency_ms";
+/// The runner's column for [`TIME_METRIC`]. The user's scores may have that name too.
+const TIME_COLUMN: &str = "runyard.latency_ms";
+/// Where the first request failed and was repeated alone, a positive number that identifies that burst of failures.
 const RETRIED_COLUMN: &str = "retried";
 /// Stands for the user's scoring function among the digests.
 const SCORER_NAME: &str = "score()";
@@ -20,6 +25,16 @@ const SCORER_NAME: &str = "score()";
 pub(super) fn is_display_column(name: &str) -> bool {
     [RETRIED_COLUMN, "answer", "answer_file", "source"].contains(&name)
         || name.starts_with(EXAMPLE_COLUMN_PREFIX)
+}
+
+/// Makes the runner's times a metric, or removes them. A score of the same name takes precedence.
+pub(super) fn take_times(raw: &mut RawTable, options: &ResultsOptions) {
+    if let Some(times) = raw.columns.remove(TIME_COLUMN)
+        && options.reads_times
+        && !raw.columns.keys().any(|name| name.eq_ignore_ascii_case(TIME_METRIC))
+    {
+        raw.columns.insert(TIME_METRIC.to_owned(), times);
+    }
 }
 
 /// Keeps the display columns from becoming metrics. Returns the number of retried rows, and of their bursts.

@@ -217,3 +217,21 @@ fn unusable_score_column_is_named_as_the_cause() {
         assert!(reason(&record).contains(cause), "{}", reason(&record));
     }
 }
+
+#[test]
+fn times_change_only_the_results_of_a_gate_that_reads_them() {
+    let read = |rows: &str, reads_times| {
+        let options = ResultsOptions { reads_times, ..ResultsOptions::default() };
+        let Ok(Results::Rows(table)) = parse(&[("rows.csv", rows.as_bytes())], &options) else {
+            panic!("rows");
+        };
+        table
+    };
+    let timed = "id,correct,runyard.latency_ms\na,1,7.5\n";
+    assert_eq!(read(timed, false).digest(), read("id,correct\na,1\n", false).digest());
+
+    let named = read("id,correct,latency_ms\na,1,7.5\n", false).digest();
+    assert_eq!(read(timed, true).digest(), named);
+    let scored = "id,correct,latency_ms,runyard.latency_ms\na,1,7.5,9.5\n";
+    assert_eq!(read(scored, true).digest(), named);
+}

@@ -9,7 +9,7 @@ use runyard_types::{KnownMetric, Name, SetMetric};
 
 use crate::codes::Code;
 use crate::diagnostic::excerpt;
-use crate::model::{Anchor, Check, Gate, Goal, OnFail};
+use crate::model::{Anchor, Check, Gate, Goal, OnFail, StageKind};
 use crate::read::{PipelineDraft, ReadContext, StageDraft, StagePart};
 
 /// Metrics that are computed from predictions and have names long enough to recognize a typo.
@@ -146,12 +146,28 @@ fn has_time_word(metric: &str) -> bool {
 
 /// Returns whether a metric is a time that the evaluation measures. That excludes scores such as
 /// `ms_ssim`, and errors of a predicted time such as `mae_seconds`.
-pub fn is_measured_time(metric: &str, goal: Goal) -> bool {
+fn is_measured_time(metric: &str, goal: Goal) -> bool {
     if KnownMetric::of(metric).is_none() {
         return goal == Goal::Min && has_time_word(metric);
     }
     let letters = metric.to_lowercase().replace(['_', '-', ' '], "");
     TIME_COSTS.iter().any(|part| letters.contains(*part))
+}
+
+/// Turns the cache off for each evaluation with `examples` of which a check names a time, unless
+/// `cache` is written.
+pub(super) fn measure_times_in_each_run(draft: &mut PipelineDraft) {
+    let mut timed = Vec::new();
+    for it in &draft.stages {
+        if let StageKind::Gate(gate) = &it.stage.kind
+            && gate.checks.values().any(|check| is_measured_time(&check.metric, check.goal))
+        {
+            timed.extend(gate.evaluations().cloned());
+        }
+    }
+    for it in draft.stages.iter_mut().filter(|it| !it.spans.contains_key(&StagePart::Cache)) {
+        it.stage.cache &= it.stage.examples.is_none() || !timed.contains(&it.stage.name);
+    }
 }
 
 /// Refuses a gate that compares times that an earlier run may have measured, unless `cache` is written.

@@ -61,3 +61,14 @@ fn keys_that_do_not_fit_together_are_refused() {
     let task = "version: 3\nname: t\nstages: { a: { run: x, examples: { from: v } } }";
     assert!(only(task).contains("`examples` needs `evaluates`"));
 }
+
+#[test]
+fn check_on_a_time_turns_the_cache_off_unless_the_key_is_written() {
+    let is_cached = |keys: &str| {
+        let text = file(keys).replace("correct, min: 0.5", "latency_ms, stat: p95, max: 30");
+        clean(&text).stage("eval").expect("exists").cache
+    };
+    assert!(evaluation("examples: { from: v }").cache);
+    assert!(!is_cached("examples: { from: v }"));
+    assert!(is_cached("examples: { from: v }, cache: true"));
+}

@@ -130,9 +130,6 @@ impl ReleaseStages<'_> {
                 text += &format!("    resources: {}\n", flow(resources));
             }
         }
-        if self.options.scoring.metric.is_time() {
-            text += "    cache: false    # times the champion again in each run\n";
-        }
         text += &examples_block(&test.data.examples, self.options.scoring.metric.name());
 
         // Only a script that does no more than ask a server needs none of the project's packages.

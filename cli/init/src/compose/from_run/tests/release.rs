@@ -123,7 +123,7 @@ fn readme_example_has_few_keys_and_lines_but_every_protection() {
 fn check_names_its_metric_and_goal_only_where_they_are_not_implied() {
     for (name, goal, check) in [
         ("fit", Goal::Min, "fit: { max: 0.8,"),
-        ("latency_ms", Goal::Min, "    cache: false "),
+        ("latency_ms", Goal::Min, "max: 0.8,"),
         ("mAP", Goal::Max, "map: { metric: mAP, min: 0.8,"),
         ("loss", Goal::Max, "loss: { goal: max, min: 0.8,"),
     ] {
@@ -134,6 +134,10 @@ fn check_names_its_metric_and_goal_only_where_they_are_not_implied() {
         let parsed = runyard_pipeline::parse("runyard.yaml", &text).expect(&text).pipeline;
         let gate = gate_of(&parsed);
         assert!(text.contains(check), "{text}");
+        assert_eq!(
+            parsed.stage(gate.results.as_str()).expect("exists").cache,
+            name != "latency_ms"
+        );
         assert!(gate.checks.values().all(|it| it.goal == goal && it.metric == name), "{gate:?}");
     }
 }
