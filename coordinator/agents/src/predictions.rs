@@ -3,6 +3,7 @@
 mod earlier_rows;
 mod repeats;
 mod segments;
+mod task_tables;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +29,8 @@ use tokio_stream::{Stream, StreamExt as _};
 use tonic::Status;
 
 use self::earlier_rows::EarlierRows;
-use self::segments::{DefaultModel, SegmentBuilder, TableTarget};
+use self::segments::{DefaultModel, SegmentBuilder, TableScope, TableTarget};
+use self::task_tables::TaskTables;
 use crate::context::ReportContext;
 
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -50,6 +52,15 @@ pub async fn receive(
     let first = first.ok_or_else(|| Status::invalid_argument("the request is empty"))??;
     let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
     let target = Box::new(admit(&view.state, sender, &first)?);
+    if let PredictionSender::Node(node) = sender
+        && first.lists_task_outputs
+    {
+        let sender = sending_task(&view.state, node, &first)?;
+        let tables = TaskTables::of(&view.state, sender, &first.output);
+        let roots = tables.map(|it| it.outputs_to_prune_with(&target.capture)).transpose()?;
+        let task_outputs = roots.unwrap_or_default();
+        return Ok(AddPredictionsResponse { task_outputs, ..Default::default() });
+    }
     let root = latest_root(&view.state, &target.capture);
     drop(view);
     check_storage_quota(&ctx.replicated, &ctx.store, &target.capture.project)?;
@@ -121,12 +132,12 @@ fn admit(
              replace rows"
         )
     };
-    let (default_model, replaces, prunes) = match sender {
+    let (default_model, replaces, prunes, scope) = match sender {
         PredictionSender::User(principal) => {
             require_project_role(state, principal, &project, role(request.replace))
                 .map_err(|status| Status::permission_denied(denial(status.message())))?;
             let model = request.model_version.map_or(DefaultModel::Serving, DefaultModel::Version);
-            (model, request.replace, request.replace && request.prune)
+            (model, request.replace, request.replace && request.prune, TableScope::Whole)
         }
         PredictionSender::Node(node) => {
             let (run, stage, task) = sending_task(state, node, request)?;
@@ -143,13 +154,23 @@ fn admit(
                      with it anyway"
                 )));
             }
-            (model_of_task(state, deployment, (run, stage, task)), replaces, prunes)
+            let model = model_of_task(state, deployment, (run, stage, task));
+            match TaskTables::of(state, (run, stage, task), &request.output) {
+                None => (model, replaces, prunes, TableScope::Whole),
+                Some(tables) if request.prune => {
+                    (model, replaces, prunes, TableScope::AllTasks { missing: tables.count() })
+                }
+                Some(tables) => {
+                    let name = if prunes { tables.fingerprint(task) } else { None };
+                    (model, replaces, false, TableScope::OneTask { name })
+                }
+            }
         }
     };
 
     capture.check_not_full().map_err(|_| backlog_status())?;
     let (deployment, capture) = (deployment.clone(), capture.clone());
-    Ok(TableTarget { deployment, capture, default_model, replaces, prunes })
+    Ok(TableTarget { deployment, capture, default_model, replaces, prunes, scope })
 }
 
 fn required_role(state: &State, deployment: &Deployment, capture: &Capture) -> Role {

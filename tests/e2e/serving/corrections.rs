@@ -27,6 +27,54 @@ stages:
     outputs: { scores: { path: out.csv, predictions: shop, replace: true, prune: true } }
 "#;
 
+const PARTS: &str = r#"version: 3
+name: parts
+stages:
+  score:
+    matrix: { part: [a, b, c] }
+    env: { PART: "${{ matrix.part }}" }
+    resources: { cpu: 0.1 }
+    inputs: { model: "model://shop@1" }
+    run: cp "$PART.csv" out.csv
+    outputs: { scores: { path: out.csv, predictions: shop, replace: true, prune: true } }
+"#;
+
+#[test]
+#[ignore = "long: a release, two scoring runs and several versions"]
+fn tasks_of_a_stage_prune_against_all_their_rows_and_keep_the_labels() {
+    let shop = Shop::on(Cluster::builder(BINARY).agents(1).start());
+    shop.write(&[("runyard.yaml", RELEASE), ("parts.yaml", PARTS)]);
+    shop.cli(&["run", "--wait"]).exits(0);
+
+    let day = (wall_ms() / DAY_MS - 2) * DAY_MS;
+    let rows = |part: &str, customers: u32| -> String {
+        (0..customers).map(|it| format!("{part}{it},{day},1\n")).collect()
+    };
+    let score = |customers: [u32; 3]| {
+        for (part, count) in ["a", "b", "c"].into_iter().zip(customers) {
+            let table = format!("customer,time,prediction\n{}", rows(part, count));
+            shop.write(&[(&format!("{part}.csv"), &table)]);
+        }
+        shop.cli(&["run", "-f", "parts.yaml", "--wait"]).exits(0);
+    };
+    let wait_for_rows = |rows: u32, labelled: u32| {
+        shop.wait_until("the rows", |it| {
+            it["capture"]["rows"] == rows && it["capture"]["labelled_rows"] == labelled
+        });
+    };
+
+    score([3, 3, 3]);
+    wait_for_rows(9, 0);
+    let labels = ["a", "b", "c"].map(|part| rows(part, 3)).concat();
+    shop.write(&[("labels.csv", &format!("customer,time,label\n{labels}"))]);
+    shop.cli(&["deploy", "labels", "shop", "labels.csv"]).exits(0);
+    wait_for_rows(9, 9);
+
+    score([3, 2, 0]);
+    wait_for_rows(5, 5);
+    shop.stop();
+}
+
 #[test]
 #[ignore = "long: a release, a scoring run and several versions"]
 fn corrections_remove_rows_and_labels_and_daily_outcomes_get_no_warning() {

@@ -30,6 +30,21 @@ pub(super) enum DefaultModel {
     Unknown,
 }
 
+/// How much of its sender's rows a request has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum TableScope {
+    Whole,
+    /// The rows of one of a stage's tasks, which say nothing about the rows that they lack. If the
+    /// stage prunes, the table is recorded under `name`, even if it is empty.
+    OneTask {
+        name: Option<Fingerprint>,
+    },
+    /// The tables that a stage's tasks have added before, of which `missing` have yet to begin.
+    AllTasks {
+        missing: usize,
+    },
+}
+
 /// Where a table goes, and how.
 pub(super) struct TableTarget {
     pub(super) deployment: Deployment,
@@ -38,6 +53,7 @@ pub(super) struct TableTarget {
     pub(super) replaces: bool,
     /// Whether a replacement also removes the rows that would remain.
     pub(super) prunes: bool,
+    pub(super) scope: TableScope,
 }
 
 pub(super) struct SegmentBuilder {
@@ -46,6 +62,8 @@ pub(super) struct SegmentBuilder {
     default_model: DefaultModel,
     replaces: bool,
     prunes: bool,
+    scope: TableScope,
+    schema: Schema,
     coverage: Coverage,
     /// The earlier rows that a replacement leaves, or prunes, in the time that it covers.
     remaining_rows: u64,
@@ -92,21 +110,25 @@ impl SegmentBuilder {
         first: &AddPredictionsRequest,
         now: TimestampMs,
     ) -> Self {
-        let TableTarget { deployment, capture, default_model, replaces, prunes } = target;
-        let code_columns = first.code_columns.iter().cloned().collect();
-        let traits = TableTraits { code_columns, is_day_first: first.is_day_first };
+        let TableTarget { deployment, capture, default_model, replaces, prunes, scope } = target;
         Self {
-            reader: PredictionReader::new(capture.settings.clone(), schema, traits),
+            reader: table_reader(&capture, &schema, first),
             repeats: TableRepeats::new(replaces, capture.settings.key.as_deref()),
             deployment,
             capture,
             default_model,
             replaces,
             prunes,
+            scope,
+            schema,
             coverage: if first.whole_dates { Coverage::WholeDates } else { Coverage::FirstToLast },
             remaining_rows: 0,
             uncovered_rows: 0,
-            announced_rows: first.total,
+            announced_rows: if matches!(scope, TableScope::AllTasks { .. }) {
+                0
+            } else {
+                first.total
+            },
             now,
             content: Digest::of(b""),
             id_prefix: String::new(),
@@ -127,6 +149,14 @@ impl SegmentBuilder {
         store: &BlobStore,
         message: &AddPredictionsRequest,
     ) -> Result<(), Status> {
+        if let TableScope::AllTasks { missing } = &mut self.scope
+            && message.prune
+        {
+            // Each table is read as it was on its own, or its rows could get other times and be pruned.
+            self.reader = table_reader(&self.capture, &self.schema, message);
+            self.announced_rows = self.announced_rows.saturating_add(message.total);
+            *missing = missing.saturating_sub(1);
+        }
         if message.rows.is_empty() {
             return Ok(());
         }
@@ -153,6 +183,9 @@ impl SegmentBuilder {
         earlier: &EarlierRows<'_>,
     ) -> Result<(), Status> {
         self.repeats.look_up(earlier)?;
+        if matches!(self.scope, TableScope::OneTask { .. }) {
+            return Ok(());
+        }
         let Some(remaining) = self.repeats.find_remaining(earlier)? else { return Ok(()) };
         self.remaining_rows = remaining.count(self.coverage);
         self.uncovered_rows = remaining.count(Coverage::WholeDates) - self.remaining_rows;
@@ -236,7 +269,9 @@ impl SegmentBuilder {
         }
         self.repeats.add(self.rows, &record)?;
 
-        self.open.append(&Record::Request(record));
+        if !matches!(self.scope, TableScope::AllTasks { .. }) {
+            self.open.append(&Record::Request(record));
+        }
         Ok(())
     }
 
@@ -247,9 +282,21 @@ impl SegmentBuilder {
         if rows != announced_rows {
             return Err(format!("{rows} of {announced_rows} rows arrived; send the table again"));
         }
+        let (name, counts_expired) = match self.scope {
+            TableScope::Whole => (None, true),
+            TableScope::OneTask { name } => (name, true),
+            TableScope::AllTasks { missing: 0 } => (None, false),
+            TableScope::AllTasks { missing } => {
+                return Err(format!(
+                    "{missing} of the tasks' tables did not arrive; retry the run"
+                ));
+            }
+        };
 
         // A table that was sent before may be sent again to replace rows, also as another model's.
-        let table = if self.prunes {
+        let table = if let Some(name) = name {
+            name
+        } else if self.prunes {
             Fingerprint::of(&(self.content, &self.models, self.coverage == Coverage::WholeDates))
         } else if self.replaces {
             Fingerprint::of(&(self.content, &self.models))
@@ -267,12 +314,13 @@ impl SegmentBuilder {
         } else {
             response.remaining = self.remaining_rows;
         }
-        if response.is_duplicate || rows == 0 {
+        response.awaits_other_tasks = name.is_some();
+        if response.is_duplicate || rows == 0 && name.is_none() {
             response.replaced = self.replaces.then_some(0);
             return Ok((None, response));
         }
 
-        if expired_rows == rows {
+        if rows > 0 && expired_rows == rows {
             let is_cut_short = self.now.since(capture.expired_before).0 < capture.settings.keep.0;
             let remedy = if is_cut_short {
                 "capture to a new dataset, because an earlier removal or a lower `keep` has closed \
@@ -303,11 +351,22 @@ impl SegmentBuilder {
             dataset,
             table,
             segments: self.stored,
-            expired_rows,
+            expired_rows: if counts_expired { expired_rows } else { 0 },
             matched_drop: Vec::from_iter(self.matched_drop),
         };
         Ok((Some(command), response))
     }
+}
+
+/// Returns a reader for the table that begins with the message `first`.
+fn table_reader(
+    capture: &Capture,
+    schema: &Schema,
+    first: &AddPredictionsRequest,
+) -> PredictionReader {
+    let code_columns = first.code_columns.iter().cloned().collect();
+    let traits = TableTraits { code_columns, is_day_first: first.is_day_first };
+    PredictionReader::new(capture.settings.clone(), schema.clone(), traits)
 }
 
 /// Warns if new rows would get the default label because their outcomes were sent before them.
@@ -376,7 +435,14 @@ mod tests {
         let mut settings = CaptureSettings::new("traffic".parse().expect("a name"));
         settings.key = Some("id".to_owned());
         let capture = Capture::new(deployment.project.clone(), deployment.name.clone(), settings);
-        let target = TableTarget { deployment, capture, default_model, replaces, prunes: false };
+        let target = TableTarget {
+            deployment,
+            capture,
+            default_model,
+            replaces,
+            prunes: false,
+            scope: TableScope::Whole,
+        };
         let first = AddPredictionsRequest { total, ..Default::default() };
         SegmentBuilder::new(target, Schema::default(), &first, TimestampMs(NOW))
     }
@@ -469,6 +535,49 @@ mod tests {
         let earlier = EarlierRows::open(&store, &capture, None).expect("readable");
         last.compare(&store, &earlier).expect("readable");
         assert_eq!(last.finish().expect("added").1.remaining, 0);
+    }
+
+    #[test]
+    fn tasks_withdraw_only_the_rows_that_all_of_their_tables_lack() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let store = BlobStore::open(dir.path()).expect("a store");
+        let mut capture = start(DefaultModel::Serving, true, 0).capture;
+        let mut send = |scope: TableScope, tables: &[&[u64]]| {
+            let prunes = matches!(scope, TableScope::AllTasks { .. });
+            let total = if prunes { 0 } else { tables[0].len() as u64 };
+            let mut builder =
+                SegmentBuilder { scope, prunes, ..start(DefaultModel::Serving, true, total) };
+            // The generated request IDs must differ from those of the first sending.
+            builder.now = TimestampMs(NOW + u64::from(prunes));
+            for ids in tables {
+                let lines: Vec<_> = ids.iter().map(|id| format!("[{id},1,{NOW}]")).collect();
+                let message = AddPredictionsRequest {
+                    prune: prunes,
+                    total: ids.len() as u64,
+                    columns: ["id", "prediction", "time"].map(str::to_owned).into(),
+                    rows: lines.join("\n"),
+                    ..Default::default()
+                };
+                builder.add(&store, &message).expect("added");
+            }
+            let earlier = EarlierRows::open(&store, &capture, None).expect("readable");
+            builder.compare(&store, &earlier).expect("readable");
+            let (command, response) = builder.finish().ok()?;
+            let segments = command.expect("recorded").segments;
+            let records: u64 = segments.iter().map(|it| it.records).sum();
+            capture.pending.extend(segments);
+            capture.due_segments = capture.pending.len();
+            Some((records, response.remaining, response.removed))
+        };
+
+        assert_eq!(send(TableScope::Whole, &[&[1, 2, 3]]), Some((3, 0, None)));
+        let one = TableScope::OneTask { name: Some(Fingerprint::of(&1_u64)) };
+        assert_eq!(send(one, &[&[1]]), Some((1, 0, None)));
+        assert_eq!(send(one, &[&[]]), Some((0, 0, None)));
+        assert_eq!(send(one, &[&[2]]), Some((1, 0, None)));
+        let all = TableScope::AllTasks { missing: 3 };
+        assert_eq!(send(all, &[&[1], &[]]), None);
+        assert_eq!(send(all, &[&[1], &[], &[2]]), Some((1, 0, Some(1))));
     }
 
     #[test]

@@ -56,12 +56,16 @@ pub(super) struct Findings {
 }
 
 /// Returns the first pending segments, as many as one version takes. All of them replace rows, or none.
+///
+/// The same holds for pruning. In one job, a stage's withdrawals would take the labels of rows that its
+/// tasks replace by key.
 pub(super) fn batch(capture: &Capture) -> &[PendingSegment] {
     let mut bytes = 0;
     let taken = capture.pending.iter().take_while(|segment| {
         let has_space = bytes < BATCH_BYTES_MAX;
         bytes = segment.bytes.saturating_add(bytes);
-        has_space && segment.replaces == capture.pending[0].replaces
+        let first = &capture.pending[0];
+        has_space && (segment.replaces, segment.prunes) == (first.replaces, first.prunes)
     });
     &capture.pending[..taken.count()]
 }

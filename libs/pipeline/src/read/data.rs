@@ -449,6 +449,12 @@ fn read_output(
     let takes_folder =
         fields.get("with-folder").and_then(|it| cx.boolean(it, "`with-folder`")) == Some(true);
     let from = if logged_model.is_some() { Collect::First } else { from.unwrap_or(default_from) };
+    let has_several_senders = default_from == Collect::Merged && from != Collect::First;
+    if let Some(entry) = fields.entry("prune").filter(|_| prunes && has_several_senders) {
+        let message = "with `prune`, each node would remove the rows of the other nodes";
+        cx.error(Code::KeyOutOfPlace, &entry.key_span, message);
+        cx.help("write all rows on the first node and add `from: first`, or remove `prune`");
+    }
     Some(Output {
         path,
         kind,

@@ -106,4 +106,9 @@ fn only_predictions_can_replace() {
     let parsed = runyard_pipeline::parse("runyard.yaml", &pruning).expect("valid");
     assert!(parsed.pipeline.stages[0].outputs.values().all(|output| output.prunes));
     assert!(runyard_pipeline::parse("runyard.yaml", &text.replace("replace", "prune")).is_err());
+
+    let gang = pruning.replace("run: x", "run: x, nodes: 2");
+    assert!(runyard_pipeline::parse("runyard.yaml", &gang).is_err());
+    let from_first = gang.replace("path: o", "path: o, from: first");
+    runyard_pipeline::parse("runyard.yaml", &from_first).expect("valid");
 }

@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use futures::SinkExt as _;
 use runyard_checks::{list_data_files, read_json_rows};
 use runyard_proto::PredictionMessages;
 use runyard_proto::agent::agent_client::AgentClient;
-use runyard_proto::v1::{AddPredictionsRequest, Output};
+use runyard_proto::v1::{AddPredictionsRequest, AddPredictionsResponse, Output};
 use runyard_transport::retry::{self, Backoff};
 use runyard_transport::task::blocking;
-use tonic::Code;
+use tonic::{Code, Response, Status};
 
 use crate::fault::WorkerFailure;
 use crate::worker::{WorkerContext, WorkerHandle};
@@ -29,49 +30,29 @@ pub(super) async fn send(
     deployment: &str,
 ) -> Result<Vec<String>, WorkerFailure> {
     let label = format!("output `{}`", output.name);
-    let label = label.as_str();
-    let describe = |cause: &str| format!("cannot add {label} to the rows of {deployment}: {cause}");
-
-    let folder = worker.folder(&ctx.paths).join(COPY_DIR);
-    // It exists after an earlier output, or an interrupted try.
-    let _ = tokio::fs::remove_dir_all(&folder).await;
-    let root = parse_root_digest(label, &output.root)?;
-    let fetched = ctx.blobs(worker).downloader(label).fetch(root, &folder).await;
-    fetched.map_err(|error| fetch_failure(label, &error))?;
-
-    let read = blocking(move || {
-        let mut files = list_data_files(&folder).map_err(|error| error.to_string())?;
-        // A link would repeat the rows of another file.
-        files.retain(|file| !file.path.is_symlink());
-        read_json_rows(&files)
-    });
-    let (table, mut notes) =
-        read.await?.map_err(|cause| WorkerFailure::user_failure(describe(&cause)))?;
-
     let first = AddPredictionsRequest {
         project: worker.key.attempt.task.project.to_string(),
         deployment: deployment.to_owned(),
         worker: worker.key.to_string(),
         output: output.name.clone(),
-        code_columns: Vec::from_iter(table.code_columns),
-        is_day_first: table.date_order.is_day_first(),
         ..Default::default()
     };
-    let messages =
-        PredictionMessages::new(first, table.parts.into_iter().map(|it| (it.columns, it.lines)));
-    let response = retry::retry(RETRY_BACKOFF, || {
-        let mut client = AgentClient::new(ctx.client.channels.bulk());
-        let stream = futures::stream::iter(messages.copies());
-        async move { client.add_predictions(retry::request_with_timeout(stream, RPC_TIMEOUT)).await }
-    });
-    let response = response.await.map_err(|status| match status.code() {
-        Code::InvalidArgument | Code::FailedPrecondition | Code::ResourceExhausted => {
-            WorkerFailure::user_failure(describe(status.message()))
-        }
-        _ => WorkerFailure::system_error(describe(status.message())),
-    })?;
+    let mut sender = TableSender { ctx, worker, label: &label, first };
+    let (messages, mut notes) = Box::pin(sender.read(&output.root)).await?;
+    let mut response = Box::pin(sender.send(messages)).await?;
 
-    let response = response.into_inner();
+    if response.awaits_other_tasks {
+        let query = AddPredictionsRequest { lists_task_outputs: true, ..sender.first.clone() };
+        let query = PredictionMessages::new(query, std::iter::empty());
+        let mut roots = Box::pin(sender.send(query)).await?.task_outputs;
+        if !roots.is_empty() {
+            roots.push(output.root.clone());
+            sender.first.prune = true;
+            let pruned = Box::pin(sender.send_all(&roots)).await?;
+            (response.removed, response.uncovered) = (pruned.removed, pruned.uncovered);
+        }
+    }
+
     if response.is_duplicate && response.replaced.is_none() {
         notes
             .push(format!("{deployment} has this table already; a column `time` tells days apart"));
@@ -89,4 +70,100 @@ pub(super) async fn send(
         notes.push(format!("rows older than `keep` were left out ({})", response.expired));
     }
     Ok(notes.iter().map(|note| format!("{label}: {note}")).collect())
+}
+
+/// Sends tables in the name of one output of a worker.
+struct TableSender<'a> {
+    ctx: &'a WorkerContext,
+    worker: &'a WorkerHandle,
+    label: &'a str,
+    /// The first message of each table, without what depends on its rows.
+    first: AddPredictionsRequest,
+}
+
+impl TableSender<'_> {
+    /// Returns the messages of a stored table, and notes about its files.
+    async fn read(&self, root: &str) -> Result<(PredictionMessages, Vec<String>), WorkerFailure> {
+        let Self { ctx, worker, label, .. } = *self;
+        let folder = worker.folder(&ctx.paths).join(COPY_DIR);
+        // It exists after an earlier table, or an interrupted try.
+        let _ = tokio::fs::remove_dir_all(&folder).await;
+        let root = parse_root_digest(label, root)?;
+        let fetched = ctx.blobs(worker).downloader(label).fetch(root, &folder).await;
+        fetched.map_err(|error| fetch_failure(label, &error))?;
+
+        let read = blocking(move || {
+            let mut files = list_data_files(&folder).map_err(|error| error.to_string())?;
+            // A link would repeat the rows of another file.
+            files.retain(|file| !file.path.is_symlink());
+            read_json_rows(&files)
+        });
+        let (table, notes) =
+            read.await?.map_err(|cause| WorkerFailure::user_failure(self.describe(&cause)))?;
+
+        let first = AddPredictionsRequest {
+            code_columns: Vec::from_iter(table.code_columns),
+            is_day_first: table.date_order.is_day_first(),
+            ..self.first.clone()
+        };
+        let parts = table.parts.into_iter().map(|it| (it.columns, it.lines));
+        Ok((PredictionMessages::new(first, parts), notes))
+    }
+
+    async fn send(
+        &self,
+        messages: PredictionMessages,
+    ) -> Result<AddPredictionsResponse, WorkerFailure> {
+        let response = retry::retry(RETRY_BACKOFF, || {
+            let mut client = AgentClient::new(self.ctx.client.channels.bulk());
+            let stream = futures::stream::iter(messages.copies());
+            async move { client.add_predictions(retry::request_with_timeout(stream, RPC_TIMEOUT)).await }
+        });
+        response.await.map(Response::into_inner).map_err(|status| self.failure(&status))
+    }
+
+    /// Sends several stored tables in one request, with one of them in memory at a time.
+    async fn send_all(&self, roots: &[String]) -> Result<AddPredictionsResponse, WorkerFailure> {
+        let response = retry::retry(RETRY_BACKOFF, || {
+            let mut client = AgentClient::new(self.ctx.client.channels.bulk());
+            let (mut queue, stream) = futures::channel::mpsc::channel(0);
+            let feed = async move {
+                for root in roots {
+                    let read = Box::pin(self.read(root)).await;
+                    let (messages, _) = read.map_err(|it| Status::aborted(it.reason))?;
+                    for message in messages.copies() {
+                        // If the call has ended, its status has the reason.
+                        if queue.send(message).await.is_err() {
+                            return Ok(());
+                        }
+                    }
+                }
+                Ok::<(), Status>(())
+            };
+            let request = retry::request_with_timeout(stream, RPC_TIMEOUT);
+            futures::future::try_join(feed, async move { client.add_predictions(request).await })
+        });
+        response.await.map(|((), it)| it.into_inner()).map_err(|status| self.failure(&status))
+    }
+
+    fn failure(&self, status: &Status) -> WorkerFailure {
+        let reason = self.describe(status.message());
+        match status.code() {
+            Code::InvalidArgument | Code::FailedPrecondition | Code::ResourceExhausted => {
+                WorkerFailure::user_failure(reason)
+            }
+            _ => WorkerFailure::system_error(reason),
+        }
+    }
+
+    fn describe(&self, cause: &str) -> String {
+        let (label, deployment) = (self.label, &self.first.deployment);
+        if self.first.prune {
+            format!(
+                "cannot prune the rows of {deployment} with {label} of all tasks as one table: {cause}"
+            )
+        } else {
+            format!("cannot add {label} to the rows of {deployment}: {cause}")
+        }
+    }
 }
