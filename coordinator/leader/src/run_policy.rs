@@ -2,12 +2,12 @@
 //!
 //! A *release line* is a sequence of runs that promote and deploy in commit order.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_pipeline::expr::Template;
-use runyard_pipeline::{IfRunning, Pipeline, SecretName};
+use runyard_pipeline::{IfRunning, ModelRef, Pipeline, SecretName, Source, Stage, StageKind};
 use runyard_state::entity::{
-    ConcurrencyGroup, GitInfo, GroupName, RunEnv, RunPolicy, SecretReservation,
+    ConcurrencyGroup, GitInfo, GroupName, RunEnv, RunPolicy, SecretReservation, promoted_alias,
 };
 use runyard_state::{State, SubmitRun};
 use runyard_types::ProjectName;
@@ -21,6 +21,7 @@ const GROUP_BYTES_MAX: usize = 1_000;
 /// pipeline file says. A pull request's run replaces the older ones unless the file has
 /// `concurrency:`, which a fork's file cannot set. The runs of a merge queue, and those that only a new
 /// champion asks for, replace no run and are not skipped. Nor is a user's run at a ref, or a repeat.
+/// The days of a pipeline whose training starts from what it promotes queue behind each other.
 ///
 /// # Errors
 /// Returns a message if the group's template has no value.
@@ -49,6 +50,14 @@ pub fn concurrency_groups(submit: &SubmitRun) -> Result<Vec<ConcurrencyGroup>, S
         groups.push(ConcurrencyGroup { name, if_running: IfRunning::Replace });
     }
 
+    if pipeline.date_param.is_some()
+        && policy.no_promote.is_none()
+        && let Some(alias) = pipeline.stages.iter().find_map(|it| warm_start_alias(pipeline, it))
+    {
+        let name = GroupName::Custom(format!("{}, which trains from {alias}", pipeline.name));
+        groups.push(ConcurrencyGroup { name, if_running: IfRunning::Queue });
+    }
+
     if policy.manual.is_some()
         || policy
             .pull_request()
@@ -57,6 +66,23 @@ pub fn concurrency_groups(submit: &SubmitRun) -> Result<Vec<ConcurrencyGroup>, S
         groups.iter_mut().for_each(|group| group.if_running = IfRunning::Queue);
     }
     Ok(groups)
+}
+
+/// Returns the alias that `stage` promotes to, if it is a gate whose model is made from that alias.
+fn warm_start_alias(pipeline: &Pipeline, stage: &Stage) -> Option<ModelRef> {
+    let StageKind::Gate(gate) = &stage.kind else { return None };
+    let alias = promoted_alias(stage)?;
+    let (mut to_visit, mut seen) = (vec![&gate.promote.as_ref()?.stage], BTreeSet::new());
+    while let Some(name) = to_visit.pop() {
+        let producer = pipeline.stage(name.as_str());
+        for input in producer.into_iter().flat_map(|it| it.inputs.values()) {
+            if matches!(&input.source, Source::Model(model) if *model == alias) {
+                return Some(alias);
+            }
+            to_visit.extend(input.source.stage().filter(|it| seen.insert(*it)));
+        }
+    }
+    None
 }
 
 fn group_name(
@@ -115,5 +141,46 @@ pub fn may_get_secret(
                     .is_some_and(|repository| repository.settings.branch_secrets.contains(secret))
         }
         _ => true,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_state::Command;
+    use runyard_test_state::submission;
+    use runyard_types::Uid;
+
+    use super::*;
+
+    const FILE: &str = "version: 3
+name: t
+params: { day: unset }
+stages:
+  export: { run: x, inputs: { model: 'model://m@champion' }, outputs: { out: out } }
+  train: { run: x, inputs: { start: START }, outputs: { model: { path: out, type: model } } }
+  eval: { run: x, evaluates: { model: train.model }, results: rows.csv }
+  gate:
+    gate: { results: eval, checks: { a: { metric: correct, min: 0.5 } }, promote: { model: train.model, to: m@champion } }
+";
+
+    #[test]
+    fn days_queue_only_if_their_training_starts_from_what_they_promote() {
+        for (start, has_date, promotes, queues) in [
+            ("'model://m@champion'", true, true, true),
+            ("export.out", true, true, true),
+            ("'model://base@champion'", true, true, false),
+            ("'model://m@champion'", false, true, false),
+            ("'model://m@champion'", true, false, false),
+        ] {
+            let key = Uid(Default::default());
+            let command = submission(&FILE.replace("START", start), key);
+            let Command::SubmitRun(mut run) = command else { panic!("no submission") };
+            run.pipeline.date_param = has_date.then(|| "day".parse().expect("a name"));
+            run.policy.no_promote = (!promotes).then(|| "asked for".to_owned());
+
+            let groups = concurrency_groups(&run).expect("groups");
+            let queued = groups.iter().any(|it| it.if_running == IfRunning::Queue);
+            assert_eq!(queued, queues, "{start} {has_date} {promotes}");
+        }
     }
 }

@@ -15,6 +15,10 @@ const RUN_COMMAND: [&str; 2] = ["/runyard", "run"];
 const COMMIT_PREFIX_MIN: usize = 12;
 /// How late a schedule's firing may be handled before it counts as missed.
 const MISSED_AFTER_MS: u64 = 5 * 60_000;
+/// Maximum number of missed days that run without a person.
+const MISSED_DAYS_MAX: usize = 7;
+/// In every time zone, days begin at a multiple of this.
+const QUARTER_HOUR_MS: u64 = 15 * 60_000;
 
 /// Checks a pattern for release refs. Without `refs/`, it names branches.
 ///
@@ -210,8 +214,30 @@ pub fn schedule_name(schedule: &Schedule) -> String {
     format!("{} {} {params}{}", schedule.cron, schedule.tz, date.unwrap_or_default())
 }
 
-/// Returns a warning if firings between `handled_ms` and the one at `due_ms` were for other days,
-/// because only that one runs.
+/// Returns the last firing after `handled_ms` that is for an earlier day than the one at `firing_ms`.
+fn firing_of_earlier_day(schedule: &Schedule, handled_ms: u64, firing_ms: u64) -> Option<u64> {
+    let day = day_of_firing(schedule, firing_ms)?;
+    let mut quarter_ends =
+        (1..=firing_ms / QUARTER_HOUR_MS).rev().map(|it| it * QUARTER_HOUR_MS - 1);
+    let end_ms = quarter_ends.find(|end_ms| day_of_firing(schedule, *end_ms) != Some(day))?;
+    last_firing_in(schedule, handled_ms, end_ms)
+}
+
+/// Returns the firings that run before the one at `due_ms`, oldest first: the last one of each of the
+/// newest days that were missed after `handled_ms`.
+pub fn missed_firings(schedule: &Schedule, handled_ms: u64, due_ms: u64) -> Vec<u64> {
+    if schedule.missed == Missed::Skip {
+        return Vec::new();
+    }
+    let earlier = |firing_ms: &u64| firing_of_earlier_day(schedule, handled_ms, *firing_ms);
+    let mut firings: Vec<u64> =
+        std::iter::successors(earlier(&due_ms), earlier).take(MISSED_DAYS_MAX).collect();
+    firings.reverse();
+    firings
+}
+
+/// Returns a warning if firings after `handled_ms` were for earlier days than the one at `due_ms`,
+/// which is the oldest that runs.
 pub fn missed_days_warning(
     file: &str,
     schedule: &Schedule,
@@ -220,15 +246,12 @@ pub fn missed_days_warning(
 ) -> Option<String> {
     let param = &schedule.date.as_ref()?.param;
     let first = day_of_firing(schedule, next_firing_after(schedule, handled_ms)?)?;
-    let last =
-        day_of_firing(schedule, last_firing_in(schedule, handled_ms, due_ms.checked_sub(1)?)?)?;
+    let last = day_of_firing(schedule, firing_of_earlier_day(schedule, handled_ms, due_ms)?)?;
     let remark = if schedule.params.is_empty() { "" } else { " and the schedule's `params`" };
-    (first < day_of_firing(schedule, due_ms)?).then(|| {
-        format!(
-            "the schedule missed earlier days; run them with `runyard run -f {file} --days \
-             {param}={first}..{last}`{remark}"
-        )
-    })
+    Some(format!(
+        "the schedule missed earlier days; run them with `runyard run -f {file} --days \
+         {param}={first}..{last}`{remark}"
+    ))
 }
 
 /// What a schedule does now.
@@ -240,7 +263,7 @@ pub enum Firing {
     Missed(u64),
 }
 
-/// Returns the newest firing after `handled_ms`, if one has come. Earlier ones never run.
+/// Returns the newest firing after `handled_ms`, if one has come.
 pub fn latest_firing(schedule: &Schedule, handled_ms: u64, now_ms: u64) -> Option<Firing> {
     let due_ms = last_firing_in(schedule, handled_ms, now_ms)?;
     let is_missed =

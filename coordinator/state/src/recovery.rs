@@ -160,6 +160,11 @@ impl State {
         next.max(self.versions_floor.max(self.run_numbers_floor).saturating_add(1))
     }
 
+    /// Returns a number that changes with each restore or recovery.
+    pub fn restore_mark(&self) -> u64 {
+        self.versions_floor
+    }
+
     /// Raises the floor of version numbers well above every number that has been given out.
     fn raise_versions_floor(&mut self) {
         let datasets = self.datasets.values().map(|dataset| dataset.next_version_number());

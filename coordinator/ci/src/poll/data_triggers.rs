@@ -97,6 +97,7 @@ impl Poll<'_> {
             file,
             params: &BTreeMap::new(),
             warning: None,
+            if_running: None,
         };
         let Some(reason) = self.fire(&request).await? else { return Ok(()) };
         // Once the firing is refused, no later poll would report it.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_git::Commit;
 use runyard_leader::triggers::NoRun;
+use runyard_pipeline::IfRunning;
 use runyard_state::entity::{CheckOutcome, RunTrigger, TriggerEvent, TriggerSource};
 use runyard_support::wall_ms;
 
@@ -28,6 +29,8 @@ pub(super) struct FiringRequest<'a> {
     pub(super) params: &'a BTreeMap<String, String>,
     /// A warning for the run.
     pub(super) warning: Option<String>,
+    /// Overrides the file's `if-running`.
+    pub(super) if_running: Option<IfRunning>,
 }
 
 impl Poll<'_> {
@@ -97,8 +100,8 @@ impl Poll<'_> {
         };
         let branch = self.repository.default_branch.clone().unwrap_or_default();
         let params = firing.params;
-        self.submit(RunRequest { trigger, commit, branch, file, params, trusted_commit: None })
-            .await
+        let request = RunRequest { trigger, commit, branch, file, params, trusted_commit: None };
+        self.submit_with(request, firing.if_running).await
     }
 
     /// Leaves the firing to a later poll, and returns `problem`.

@@ -4,11 +4,13 @@
 
 use std::collections::BTreeMap;
 
-use runyard_leader::triggers::{Firing, latest_firing, missed_days_warning, schedule_name};
-use runyard_pipeline::{Schedule, day_of_firing, next_firing_after};
+use runyard_leader::triggers::{
+    Firing, latest_firing, missed_days_warning, missed_firings, schedule_name,
+};
+use runyard_pipeline::{IfRunning, Schedule, day_of_firing, next_firing_after};
 use runyard_state::PollUpdate;
 use runyard_state::entity::{TriggerEvent, TriggerSource};
-use runyard_support::wall_ms;
+use runyard_support::{VERSION, wall_ms};
 use runyard_types::{TimestampMs, format_utc_minute};
 
 use super::delays::{Delay, StatusTarget};
@@ -24,6 +26,12 @@ impl Poll<'_> {
         let recorded = self.repository.schedules.clone();
 
         let now_ms = wall_ms();
+        // An entry without a file has the time since which this release has handled the schedules
+        // without a restore. A person, or the lost cluster, may have run the days before it.
+        let restores = self.ctx.replicated.local_view().state.restore_mark();
+        let era = (String::new(), format!("{VERSION} {restores}"));
+        let era_start = recorded.get(&era).copied().unwrap_or(TimestampMs(now_ms));
+
         let mut handled = BTreeMap::new();
         for (path, status_name) in self.status_names(&[&files], " (schedule)") {
             let file = files.get(&path);
@@ -44,7 +52,14 @@ impl Poll<'_> {
                 let mut handled_until = recorded.get(&key).copied().unwrap_or(TimestampMs(now_ms));
                 if let Some(firing) = latest_firing(schedule, handled_until.0, now_ms) {
                     match self
-                        .fire_schedule(&path, &status_name, file, schedule, firing, handled_until)
+                        .fire_schedule(
+                            &path,
+                            &status_name,
+                            file,
+                            schedule,
+                            firing,
+                            (handled_until, era_start),
+                        )
                         .await
                     {
                         Ok(()) => handled_until = TimestampMs(now_ms),
@@ -58,6 +73,9 @@ impl Poll<'_> {
             }
         }
 
+        if !handled.is_empty() {
+            handled.insert(era, era_start);
+        }
         if handled == recorded { Ok(()) } else { self.record(PollUpdate::Schedules(handled)).await }
     }
 
@@ -81,7 +99,7 @@ impl Poll<'_> {
         self.cache.delays.add(source, delay);
     }
 
-    /// Starts the run of one firing, or records why there is none.
+    /// Starts the run of one firing after those of the missed days, or records why there is none.
     async fn fire_schedule(
         &mut self,
         path: &str,
@@ -89,31 +107,42 @@ impl Poll<'_> {
         file: &PipelineFile,
         schedule: &Schedule,
         firing: Firing,
-        handled_until: TimestampMs,
+        (handled_until, era_start): (TimestampMs, TimestampMs),
     ) -> Result<(), Problem> {
-        let (Firing::Due(at_ms) | Firing::Missed(at_ms)) = firing;
-        let fired_at = TimestampMs(at_ms);
-        let label = format!("schedule at {}", format_utc_minute(fired_at));
+        let (Firing::Due(due_ms) | Firing::Missed(due_ms)) = firing;
+        let label = |at_ms: u64| format!("schedule at {}", format_utc_minute(TimestampMs(at_ms)));
 
         if let Firing::Missed(_) = firing {
             let (git_ref, head) = self.recorded_default_head().unwrap_or_default();
-            let reason = format!("{label}: missed, and the file has `missed: skip`");
+            let reason = format!("{}: missed, and the file has `missed: skip`", label(due_ms));
             return self.record_no_run(&git_ref, CommitName::unfetched(&head), path, &reason).await;
         }
 
-        let mut params = schedule.params.clone();
-        let date = schedule.date.as_ref().zip(day_of_firing(schedule, at_ms));
-        params.extend(date.map(|(date, day)| (date.param.to_string(), day.to_string())));
-        let request = FiringRequest {
-            source: TriggerSource::Schedule { file: path.to_owned() },
-            event: TriggerEvent::Schedule { schedule: schedule_name(schedule), firing: fired_at },
-            label,
-            path,
-            status_name,
-            file,
-            params: &params,
-            warning: missed_days_warning(path, schedule, handled_until.0, at_ms),
-        };
-        self.fire(&request).await.map(drop)
+        let mut firings = missed_firings(schedule, handled_until.max(era_start).0, due_ms);
+        // The days must not replace or skip each other.
+        let if_running = (!firings.is_empty()).then_some(IfRunning::Queue);
+        firings.push(due_ms);
+        let warning = missed_days_warning(path, schedule, handled_until.0, firings[0]);
+
+        // After a failure, the next poll repeats all of them. The state starts one run for each.
+        for at_ms in firings {
+            let mut params = schedule.params.clone();
+            let date = schedule.date.as_ref().zip(day_of_firing(schedule, at_ms));
+            params.extend(date.map(|(date, day)| (date.param.to_string(), day.to_string())));
+            let (schedule, firing) = (schedule_name(schedule), TimestampMs(at_ms));
+            let request = FiringRequest {
+                source: TriggerSource::Schedule { file: path.to_owned() },
+                event: TriggerEvent::Schedule { schedule, firing },
+                label: label(at_ms),
+                path,
+                status_name,
+                file,
+                params: &params,
+                warning: if at_ms == due_ms { warning.clone() } else { None },
+                if_running,
+            };
+            self.fire(&request).await?;
+        }
+        Ok(())
     }
 }

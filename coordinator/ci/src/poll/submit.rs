@@ -6,6 +6,7 @@ use std::sync::Arc;
 use runyard_git::Commit;
 use runyard_leader::run_policy::{check_secret_not_reserved, concurrency_groups, may_get_secret};
 use runyard_leader::triggers::NoRun;
+use runyard_pipeline::IfRunning;
 use runyard_proto::v1;
 use runyard_replication::ProposalError;
 use runyard_requests::admission::storage_quota;
@@ -40,6 +41,15 @@ pub(super) struct RunRequest<'a> {
 impl Poll<'_> {
     /// Submits the run. The state refuses a second one for the same trigger.
     pub(super) async fn submit(&mut self, request: RunRequest<'_>) -> Result<(), Failure> {
+        Box::pin(self.submit_with(request, None)).await
+    }
+
+    /// Like [`Self::submit`], but `if_running` overrides the file's.
+    pub(super) async fn submit_with(
+        &mut self,
+        request: RunRequest<'_>,
+        if_running: Option<IfRunning>,
+    ) -> Result<(), Failure> {
         // Record the decisions on earlier commits first, so that the history stays in order.
         self.flush_updates().await?;
 
@@ -56,6 +66,9 @@ impl Poll<'_> {
         // Protects the commit's files from garbage collection until the run refers to them.
         let _guard = self.ctx.store.guard_against_collection();
         let mut command = self.prepare(request, no_promote_reason, None).await?;
+        if let Some((concurrency, rule)) = command.pipeline.concurrency.as_mut().zip(if_running) {
+            concurrency.if_running = rule;
+        }
         command.policy.groups = concurrency_groups(&command).map_err(Failure::invalid)?;
 
         let is_pull_request = command.policy.pull_request().is_some();

@@ -153,3 +153,27 @@ fn late_firing_keeps_its_date_and_names_the_missed_days() {
     assert_eq!(missed_days_warning("f", &schedule, 48 * HOUR_MS, due_ms), None);
     assert_ne!(schedule_name(&schedule), schedule_name(&Schedule { date: None, ..schedule }));
 }
+
+#[test]
+fn newest_seven_missed_days_run_once_each_and_older_ones_are_listed() {
+    let file = "version: 3\nname: t\nparams: { day: x }\nstages: { a: { run: x } }\n\
+                triggers: { schedule: { cron: '0 3,9 * * *', date: { param: day } } }\n";
+    let schedule =
+        runyard_pipeline::parse("f", file).expect("parses").pipeline.triggers.schedule.remove(0);
+    let at = |day: u64, hour: u64| (day * 24 + hour) * HOUR_MS;
+    let due_ms = at(10, 9);
+
+    assert!(missed_firings(&schedule, at(9, 9), due_ms).is_empty());
+    assert_eq!(missed_firings(&schedule, at(7, 9), due_ms), [at(8, 9), at(9, 9)]);
+    assert_eq!(missed_days_warning("f", &schedule, at(7, 9), at(8, 9)), None);
+
+    let missed = missed_firings(&schedule, 0, due_ms);
+    assert_eq!(missed, [3, 4, 5, 6, 7, 8, 9].map(|day| at(day, 9)));
+    let warning = missed_days_warning("f", &schedule, 0, missed[0]).expect("three more days");
+    assert!(warning.contains("--days day=1970-01-01..1970-01-03"), "{warning}");
+
+    let skipping = Schedule { missed: Missed::Skip, ..schedule.clone() };
+    for other in [skipping, Schedule { date: None, ..schedule }] {
+        assert!(missed_firings(&other, 0, due_ms).is_empty());
+    }
+}
