@@ -85,7 +85,7 @@ schema_maps! {
         /// once. Default: `UTC`.
         tz: Option<String>,
         /// Whether firings that were missed during an outage start one run (`once`) or none
-        /// (`skip`). Default: `once`.
+        /// (`skip`). With `date`, `once` starts one for each day. Default: `once`.
         missed: Option<Missed>,
         /// Sets a parameter to the date for which the schedule fires. See [Runs by the day](days.md).
         date: Option<ScheduleDate>,
