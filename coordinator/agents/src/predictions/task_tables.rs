@@ -72,9 +72,9 @@ impl<'a> TaskTables<'a> {
 
 #[cfg(test)]
 mod tests {
-    use runyard_state::entity::{Cause, Outcome, OutputRoot, TaskResult};
+    use runyard_state::entity::{OutputRoot, TaskResult};
     use runyard_test_state::{StateFixture, task};
-    use runyard_types::{CaptureSettings, Digest};
+    use runyard_types::{CaptureSettings, Cause, Digest, Outcome};
     use tonic::Code;
 
     use super::*;
