@@ -201,3 +201,27 @@ fn copies_of_uploads_give_up_before_they_fill_the_disk() {
     second.finish();
     assert_eq!(cache.idle_bytes(), 2_000);
 }
+
+#[test]
+fn upload_writes_a_cached_file_no_second_time_but_caches_one_that_starts_like_it() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let cache = BlobCache::open(dir.path(), 100_000_000).expect("opens");
+    let upload = |chunks: &[Chunk]| {
+        let mut copy = UploadCopy::new(Some(&cache));
+        chunks.iter().for_each(|chunk| copy.push(chunk));
+        let written_bytes = cache.writing_bytes.load(Ordering::Relaxed);
+        copy.finish();
+
+        let refs = Vec::from_iter(chunks.iter().map(Chunk::reference));
+        let cached = cache.pin(&refs).expect("cached").read_whole().expect("reads");
+        assert!(cached.iter().eq(chunks.iter().flat_map(|chunk| chunk.data.iter())));
+        written_bytes
+    };
+
+    let [a, b, c, d] = [1, 2, 3, 4].map(|seed| Chunk::new(noise(seed, 1_000).into()));
+    let checkpoint = [a.clone(), b.clone(), c];
+    assert_eq!([upload(&checkpoint), upload(&checkpoint)], [3_000, 0]);
+    let other_end = [a, b, d];
+    assert_eq!(upload(&other_end), 3_000);
+    upload(&other_end[..2]);
+}

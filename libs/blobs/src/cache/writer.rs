@@ -14,7 +14,7 @@ use fs_err::{self as fs, File};
 use runyard_types::Digest;
 
 use super::state::{BlobCacheState, ObjectTimes};
-use super::{BlobCache, CacheError, object_id, unlink};
+use super::{BlobCache, CacheError, PinnedObject, object_id, unlink};
 use crate::chunk::{Chunk, ChunkRef};
 
 /// A smaller file is downloaded again from its beginning.
@@ -101,6 +101,9 @@ impl BlobCache {
 pub(crate) struct UploadCopy {
     writer: Option<ObjectWriter>,
     chunks: Vec<ChunkRef>,
+    /// A cached object that starts with `chunks`, and its list. Nothing is written while there is one,
+    /// because an output is often the last checkpoint.
+    equal: Option<(PinnedObject, Vec<ChunkRef>)>,
 }
 
 impl UploadCopy {
@@ -108,17 +111,47 @@ impl UploadCopy {
     pub(crate) fn new(cache: Option<&Arc<BlobCache>>) -> Self {
         let writer =
             cache.and_then(|cache| cache.open_writer(/* reserved_bytes */ 0, None, &[]).ok()?);
-        Self { writer, chunks: Vec::new() }
+        Self { writer, chunks: Vec::new(), equal: None }
     }
 
     pub(crate) fn push(&mut self, chunk: &Chunk) {
-        self.writer.take_if(|writer| writer.cache.is_short_of_space());
-        self.writer
-            .take_if(|writer| writer.write_slices(std::slice::from_ref(&chunk.data)).is_err());
-        self.chunks.extend(self.writer.is_some().then(|| chunk.reference()));
+        let Some(ObjectWriter { cache, .. }) = &self.writer else { return };
+        let reference = chunk.reference();
+        if self.chunks.is_empty() {
+            let id = cache.lock().find_chunk(&reference);
+            self.equal = id.and_then(|id| cache.pin_object(&id).zip(cache.read_list(&id)));
+        }
+
+        let position = self.chunks.len();
+        if self.equal.as_ref().is_none_or(|(_, list)| list.get(position) != Some(&reference)) {
+            self.write_equal_start();
+            self.write(Some(chunk.data.clone()));
+        }
+        self.chunks.push(reference);
     }
 
-    pub(crate) fn finish(self) {
+    /// Writes the chunks that were skipped, once the file turns out to differ from the cached object.
+    fn write_equal_start(&mut self) {
+        let Some((object, list)) = self.equal.take() else { return };
+        let mut offset = 0;
+        for chunk in list.iter().take(self.chunks.len()) {
+            let data = object.read(offset, chunk.len).ok();
+            self.write(data.filter(|data| Digest::of(data) == chunk.id));
+            offset += u64::from(chunk.len);
+        }
+    }
+
+    /// Appends `data`, or gives up.
+    fn write(&mut self, data: Option<Bytes>) {
+        self.writer.take_if(|writer| {
+            writer.cache.is_short_of_space()
+                || data.is_none_or(|data| writer.write_slices(&[data]).is_err())
+        });
+    }
+
+    pub(crate) fn finish(mut self) {
+        self.equal.take_if(|(_, list)| *list == self.chunks);
+        self.write_equal_start();
         if let Some(writer) = self.writer.filter(|writer| writer.len > 0)
             && let Err(error) = writer.commit(&self.chunks)
         {
