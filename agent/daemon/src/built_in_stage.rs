@@ -27,6 +27,7 @@ use runyard_remote::{
 use runyard_text::{escape_controls, shorten};
 use runyard_types::{ByteSize, Cause};
 
+pub(crate) use self::select::{SELECTED_UPLOADS_FILE, WITHHELD_UPLOADS_FILE};
 pub(crate) use self::staging::STAGING_VARIABLE;
 use self::staging::StagingDir;
 use crate::chosen_files::require_data;

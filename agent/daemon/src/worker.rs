@@ -67,6 +67,7 @@ mod registry;
 mod relays;
 mod result_files;
 mod secrets;
+mod selected_uploads;
 mod shell_activity;
 mod shell_words;
 mod snapshot;

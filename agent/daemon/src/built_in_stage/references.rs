@@ -92,7 +92,7 @@ fn select(
     let copy = PathBuf::from(slot.files_input());
     let capture =
         PinnedCapture { version_time_ms, ..preparation.capture.clone().unwrap_or_default() };
-    let outcome = write_selection(&folder, selector, &capture, &copy)?;
+    let outcome = write_selection(&folder, /* withheld */ "", selector, &capture, &copy)?;
     Ok(outcome.map_or_else(ReferenceFiles::Gone, |_| ReferenceFiles::At(copy)))
 }
 

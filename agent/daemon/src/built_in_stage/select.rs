@@ -16,13 +16,21 @@ use runyard_types::TimestampMs;
 use super::{host_error, input_path, warn, write_output_value};
 use crate::fault::WorkerFailure;
 
+/// Names the uploads that the agent has left out of the stage's input, each followed by a NUL.
+pub(crate) const WITHHELD_UPLOADS_FILE: &str = "withheld-uploads";
+/// Names those of them that the agent must add to the output, in the same way.
+pub(crate) const SELECTED_UPLOADS_FILE: &str = "selected-uploads";
+
 /// Runs a select stage, and returns a summary.
 pub(super) fn select(preparation: &Preparation) -> Result<String, WorkerFailure> {
     let (input, capture) = (&preparation.input, preparation.capture.clone().unwrap_or_default());
     let selector = input.rows.ok_or_else(|| WorkerFailure::system_error("no rows to select"))?;
     let output = Path::new(Preparation::FILES);
     let outcome = match input_path(Preparation::FILES) {
-        Some(version) => write_selection(&version, selector, &capture, output)?,
+        Some(version) => {
+            let withheld = fs_err::read_to_string(WITHHELD_UPLOADS_FILE).map_err(host_error)?;
+            write_selection(&version, &withheld, selector, &capture, output)?
+        }
         None => {
             fs_err::create_dir(output).map_err(host_error)?;
             Err("nothing has been captured to it yet".to_owned())
@@ -30,6 +38,9 @@ pub(super) fn select(preparation: &Preparation) -> Result<String, WorkerFailure>
     };
 
     let source = &input.source;
+    let uploads = outcome.iter().flat_map(|selection| &selection.uploads);
+    let uploads: String = uploads.flat_map(|path| [path.as_str(), "\0"]).collect();
+    fs_err::write(SELECTED_UPLOADS_FILE, uploads).map_err(host_error)?;
     match outcome {
         Ok(Selection { rows: count, span, warnings, .. }) => {
             warn((!warnings.is_empty()).then(|| format!("{source}: {}", warnings.join("; "))))?;
@@ -51,10 +62,11 @@ pub(super) fn select(preparation: &Preparation) -> Result<String, WorkerFailure>
     }
 }
 
-/// Creates the folder `output` with the selected rows of the folder `version`. The inner error says
-/// why there are none.
+/// Creates the folder `output` with the selected rows of the folder `version`, and with their uploads
+/// unless those are `withheld`. The inner error says why there are no rows.
 pub(super) fn write_selection(
     version: &Path,
+    withheld: &str,
     selector: RowSelector,
     capture: &PinnedCapture,
     output: &Path,
@@ -67,6 +79,7 @@ pub(super) fn write_selection(
             names.extend(files.iter().map(|name| format!("{folder}/{name}")));
         }
     }
+    names.extend(withheld.split_terminator('\0').map(str::to_owned));
     fs_err::create_dir(output).map_err(host_error)?;
 
     let exclusion = selector.exclude_keys.zip(capture.key.as_deref());
@@ -86,7 +99,7 @@ pub(super) fn write_selection(
 
     match select_rows(&names, range, &mut open, &mut write) {
         Ok(selection) => {
-            for path in &selection.uploads {
+            for path in selection.uploads.iter().filter(|_| withheld.is_empty()) {
                 let copy = output.join(path);
                 fs_err::create_dir_all(copy.parent().unwrap_or(output)).map_err(host_error)?;
                 fs_err::copy(version.join(path), copy).map_err(host_error)?;

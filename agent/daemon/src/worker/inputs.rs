@@ -18,7 +18,7 @@ use runyard_types::{Digest, ProjectName};
 use super::input_plan::{PlannedInput, destination_of};
 use super::large_inputs::TreePlacer;
 use super::mount_checks::WorkerMount;
-use super::{WorkerContext, WorkerHandle, hub_cache};
+use super::{WorkerContext, WorkerHandle, hub_cache, selected_uploads};
 use crate::chosen_files::{MountContent, mount_content, no_data, require_data};
 use crate::fault::WorkerFailure;
 use crate::mounts::canonical_allowed_path;
@@ -46,7 +46,10 @@ pub(super) async fn plan(
     let mut planned = Vec::new();
     for input in &spec.inputs {
         let tree = if input.mount.is_empty() {
-            let tree = list(&ctx.blobs(job).downloader(&label_of(input)), input).await?;
+            let mut tree = list(&ctx.blobs(job).downloader(&label_of(input)), input).await?;
+            if selected_uploads::is_captured_version(spec, input) {
+                selected_uploads::withhold(&mut tree, &job.workspace(&ctx.paths).work_dir())?;
+            }
             job.fetch_counter.announce(tree.bytes());
             Some(tree)
         } else {

@@ -12,7 +12,9 @@ use runyard_transport::task::blocking;
 use super::warnings::add_warning;
 use crate::fault::WorkerFailure;
 use crate::state_dir::AgentPaths;
-use crate::worker::{WorkerContext, WorkerHandle, kept_files, output_files, result_files};
+use crate::worker::{
+    WorkerContext, WorkerHandle, kept_files, output_files, result_files, selected_uploads,
+};
 
 /// The output name under which results files are published.
 const RESULTS: &str = "results";
@@ -50,7 +52,11 @@ pub(super) async fn upload_outputs(
         }
 
         let label = format!("output `{}`", output.name);
-        let tree = upload_output(ctx, worker, output, &label).await?;
+        let mut tree = upload_output(ctx, worker, output, &label).await?;
+        let version = spec.inputs.iter().find(|it| selected_uploads::is_captured_version(spec, it));
+        if let Some(version) = version {
+            tree = Box::pin(selected_uploads::add(ctx, worker, version, tree)).await?;
+        }
         if tree.files == 0 && spec.rank == 0 {
             if !output.exclude.is_empty() {
                 add_warning(report, format!("{label} has no files; check its `exclude` patterns"));
