@@ -13,6 +13,7 @@ mod erase;
 mod layouts;
 mod object;
 mod shared;
+mod snapshots;
 mod state;
 mod trees;
 mod writer;
@@ -20,6 +21,7 @@ mod writer;
 pub(crate) use layouts::PlacedLayout;
 pub use object::PinnedObject;
 pub use shared::{CacheTempDir, SharedFiles};
+pub use snapshots::SnapshotCopy;
 pub use state::CacheUsage;
 pub use trees::LARGE_TREE_BYTES_MIN;
 pub use writer::ObjectWriter;
@@ -29,7 +31,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use bytes::Bytes;
 use fs_err as fs;
@@ -80,6 +82,8 @@ pub struct BlobCache {
     trees: Mutex<BTreeMap<Digest, trees::TreeSample>>,
     layouts: Mutex<Vec<layouts::IdleLayout>>,
     copies: Mutex<Vec<copies::FileCopy>>,
+    /// The idle copies of code snapshots, with the times at which their workers ended.
+    snapshots: Mutex<Vec<(Instant, SnapshotCopy)>>,
     /// Set once a probe has shown that the cache's file system has no reflinks.
     pub(crate) lacks_reflinks: AtomicBool,
     /// Set if no stage has permission to write the objects.
@@ -140,6 +144,7 @@ impl BlobCache {
             trees: Mutex::default(),
             layouts: Mutex::default(),
             copies: Mutex::default(),
+            snapshots: Mutex::default(),
             lacks_reflinks: AtomicBool::new(false),
             is_write_protected: AtomicBool::new(false),
         };
@@ -150,6 +155,7 @@ impl BlobCache {
 
     /// Measures the disk, and evicts objects until the cache is within its limit.
     pub fn trim(&self) {
+        self.evict_snapshots(snapshots::IDLE_TIME_MAX);
         let mut state = self.lock();
         let (free_bytes, free_inodes) = self.free_space();
         self.free_bytes.store(free_bytes, Ordering::Relaxed);
@@ -323,6 +329,7 @@ impl BlobCache {
         let evicted_files = self.move_evicted_to_temp(&state, evicted);
         drop(state);
         unlink(evicted_files);
+        self.evict_snapshots(Duration::ZERO);
         (usage, freed_bytes)
     }
 

@@ -16,7 +16,7 @@ use runyard_transport::task::blocking;
 use tokio::sync::mpsc::UnboundedReceiver;
 
 use super::directory_pool::write_file_hidden_from_stages;
-use super::{WorkerContext, WorkerHandle, WorkspacePool, tmp_link};
+use super::{WorkerContext, WorkerHandle, WorkspacePool, reads, tmp_link};
 use crate::fault::WorkerFailure;
 use crate::state_dir::replace_file;
 use crate::worker_layout::{SPEC_FILE, WORKSPACE_DIR};
@@ -179,6 +179,12 @@ fn remove(ctx: &WorkerContext, job: &WorkerHandle) {
         Err(error) => {
             tracing::warn!(uid, error = error_chain(&error), "failed to remove worker directory");
         }
+    }
+
+    if let Some(copy) = job.take_snapshot_copy().filter(|_| was_started) {
+        // A file can have only one watch, and the next worker needs its own.
+        drop(reads::take_snapshot_watch(job));
+        ctx.stores.files.keep_snapshot(*copy);
     }
 
     let remove_folder = || remove_or_pool_folder(ctx, job, is_reusable);

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use runyard_agent_core::WorkerStatus;
 use runyard_blobs::RelPath;
-use runyard_blobs::cache::SharedFiles;
+use runyard_blobs::cache::{SharedFiles, SnapshotCopy};
 use runyard_blobs::client::FetchCounter;
 use runyard_devices::WorkerDeviceUsage;
 use runyard_devices::health::WorkloadImpact;
@@ -104,6 +104,8 @@ struct WorkerHandleState {
     /// Protects the shared inputs from eviction. Present once the worker's large inputs are on the
     /// disk, even if all are copies.
     shared_files: Option<Arc<SharedFiles>>,
+    /// The workspace's code, if a later worker may reuse it.
+    snapshot_copy: Option<Box<SnapshotCopy>>,
     /// The workspace's fingerprint, if it came from the pool of reusable workspaces.
     fingerprint: Option<WorkspaceFingerprint>,
     gpu_share: ShareState,
@@ -193,6 +195,7 @@ impl WorkerHandle {
                 adopted: None,
                 environment: None,
                 shared_files: None,
+                snapshot_copy: None,
                 fingerprint: None,
                 gpu_share: ShareState::default(),
             }),
@@ -288,6 +291,14 @@ impl WorkerHandle {
 
     pub(super) fn take_shared_files(&self) -> Option<Arc<SharedFiles>> {
         self.with_state(|state| state.shared_files.take())
+    }
+
+    pub(super) fn set_snapshot_copy(&self, copy: SnapshotCopy) {
+        self.with_state(|state| state.snapshot_copy = Some(Box::new(copy)));
+    }
+
+    pub(super) fn take_snapshot_copy(&self) -> Option<Box<SnapshotCopy>> {
+        self.with_state(|state| state.snapshot_copy.take())
     }
 
     pub(super) fn has_large_inputs(&self) -> bool {

@@ -253,9 +253,19 @@ async fn fetch_all(
         models = model_places::plan(ctx, job, &mut code, &planned).await?;
         prepared.snapshot_changes.notices.append(&mut models.notices);
         snapshot_files = examples::snapshot_files(&spec, &code);
-        job.fetch_counter.announce(code.bytes());
-        let fetched = downloader.fetch_listing(&code, &work).await;
+
+        // A fork exchanges no files with other workers, and a stage user's get a new owner at the start.
+        let may_reuse = spec.cache_scope.is_empty() && ctx.stage_user(job).is_none();
+        let project = job.key.attempt.task.project.as_str();
+        let copy =
+            may_reuse.then(|| ctx.stores.files.take_snapshot(project, &code, &work)).flatten();
+        let missing = copy.as_ref().map_or(&code, |(_, missing)| missing);
+        job.fetch_counter.announce(missing.bytes());
+        let fetched = downloader.fetch_listing(missing, &work).await;
         fetched.map_err(|error| fetch_failure("code", &error))?;
+        if let Some((copy, _)) = copy {
+            job.set_snapshot_copy(copy.record());
+        }
         reads::watch_snapshot(job, &code, &work);
     }
 

@@ -1,6 +1,7 @@
 //! Removes the cached copies of data that was erased from the cluster.
 
 use std::collections::HashSet;
+use std::time::Duration;
 
 use runyard_types::Digest;
 
@@ -13,6 +14,7 @@ impl BlobCache {
     /// A shared object counts as in use, but leaves the cache. Its data then ends with the last
     /// workspace that has a link to it.
     pub fn erase(&self, chunks: &HashSet<Digest>) -> (u64, u64) {
+        self.evict_snapshots(Duration::ZERO);
         let mut erased = self.lock().objects_with_lists();
         erased.retain(|id| {
             self.read_list(id).is_none_or(|list| list.iter().any(|it| chunks.contains(&it.id)))

@@ -32,7 +32,7 @@ pub struct FileStat {
 }
 
 impl FileStat {
-    pub(super) fn from_raw(stat: &RawStat) -> Self {
+    pub(crate) fn from_raw(stat: &RawStat) -> Self {
         let nanos = |secs: i64, ns: i64| secs.saturating_mul(1_000_000_000).saturating_add(ns);
         Self {
             // The type differs between systems.
