@@ -1,7 +1,7 @@
 //! Selects among a run's kept files: those that can be downloaded, but are not outputs. Most kinds are
 //! behind a flag, so that no script takes a partial model for a whole one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_client::RunTarget;
 use runyard_errors::{CliError, Result};
@@ -215,14 +215,15 @@ pub(super) fn select(
 
 /// Names a directory for each entry. Entries that would share one get their rank, or a number.
 fn directory_names(entries: &[KeptEntry], kind: KeptKind) -> Vec<String> {
+    let ranked = entries.iter().filter(|entry| entry.files.rank > 0);
+    let tasks_with_ranks: BTreeSet<&String> = ranked.map(|entry| &entry.task).collect();
     let plain_names = entries.iter().map(|KeptEntry { task, files, .. }| {
         let name = match kind {
             KeptKind::Changes | KeptKind::Wandb | KeptKind::Tensorboard => kind.as_str().to_owned(),
             KeptKind::Undeclared => UNDECLARED_FILES.to_owned(),
             _ => format!("{}.{}", files.name.replace('/', "_"), kind.as_str()),
         };
-        let is_other_rank = |it: &KeptEntry| it.task == *task && it.files.rank > 0;
-        let has_ranks = entries.iter().any(is_other_rank);
+        let has_ranks = tasks_with_ranks.contains(task);
         (task, if has_ranks { format!("{name}.rank-{}", files.rank) } else { name })
     });
 
