@@ -61,6 +61,9 @@ pub(crate) struct Args {
     /// Number of shards from which to grow tenfold, for `shards`
     #[arg(long, value_name = "N", default_value = "400")]
     pub(crate) growth_from: NonZeroU32,
+    /// Size of the larger project, for `verbs`; 1 is 20,000 files, 2,000 runs, 200 model versions and 4,000 shards
+    #[arg(long, value_name = "FACTOR", default_value_t = 1.0)]
+    pub(crate) scale: f64,
     /// Stored terabytes, for `large-store`; may be a fraction, and may be repeated
     #[arg(long, value_name = "TB", default_values_t = [1.0, 10.0])]
     pub(crate) terabytes: Vec<f64>,
@@ -168,6 +171,8 @@ pub(crate) enum Benchmark {
     Shards,
     /// Shards beside many files of code, beside another project's run, and in two runs at once
     Crowded,
+    /// The verbs for runs, data and models, on a large project and on one of a tenth its size
+    Verbs,
     /// Memory and restart time of a coordinator with terabytes in its store
     LargeStore,
     /// An agent's CPU time to start a task on many cached files

@@ -35,6 +35,7 @@ mod stall;
 mod start;
 mod tasks;
 mod tracking;
+mod verbs;
 mod wake;
 mod watch;
 
@@ -59,6 +60,7 @@ pub(crate) async fn run(args: &Args) -> ExitCode {
         Benchmark::ManyFiles,
         Benchmark::Shards,
         Benchmark::Crowded,
+        Benchmark::Verbs,
         Benchmark::LargeStore,
         Benchmark::CachedStart,
         Benchmark::Lineage,
@@ -121,6 +123,7 @@ async fn one(row: Benchmark, args: &Args) -> Result<(), BenchError> {
         Benchmark::ManyFiles => datasets::measure_memory(args).await,
         Benchmark::Shards => shards::measure(args).await,
         Benchmark::Crowded => shards::crowded::measure(args).await,
+        Benchmark::Verbs => verbs::measure(args).await,
         Benchmark::CachedStart => cached_start::measure(args).await,
         Benchmark::LargeStore => large_store::measure(args).await,
         Benchmark::Tracking => tracking::measure(args).await,

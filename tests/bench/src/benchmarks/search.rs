@@ -29,13 +29,7 @@ pub(crate) async fn measure(args: &Args) -> Result<(), BenchError> {
     let runs = args.searched_runs;
     heading(&format!("`runyard ps --where` for the best 100 of {runs} pipeline runs, seconds"));
     let cluster = BenchCluster::start(args, 1, 2, "error").await?;
-    let (client, mut submitted) = (cluster.client().await?, 0);
-    while submitted < runs {
-        let batch = if submitted == 0 { 1 } else { BATCH.min(runs - submitted) };
-        try_join_all((0..batch).map(|_| submit(&client))).await?;
-        client.quiet(POLL_INTERVAL).await?;
-        submitted += batch;
-    }
+    add_runs(&cluster.client().await?, runs).await?;
     let (mut seconds, dir) = (Samples::default(), cluster.marks()?);
     for _ in 0..args.rounds {
         let mut command = cluster.cli(&dir);
@@ -51,6 +45,18 @@ pub(crate) async fn measure(args: &Args) -> Result<(), BenchError> {
         }
     }
     line("runyard ps --where", &seconds.spread(3));
+    Ok(())
+}
+
+/// Adds finished runs of the pipeline `search`.
+pub(super) async fn add_runs(client: &BenchClient, runs: usize) -> Result<(), BenchError> {
+    let mut submitted = 0;
+    while submitted < runs {
+        let batch = if submitted == 0 { 1 } else { BATCH.min(runs - submitted) };
+        try_join_all((0..batch).map(|_| submit(client))).await?;
+        client.quiet(POLL_INTERVAL).await?;
+        submitted += batch;
+    }
     Ok(())
 }
 

@@ -227,7 +227,7 @@ fn shard_name(index: u32) -> String {
 }
 
 /// Returns the shards' names.
-fn write_shards(dir: &Path, count: u32) -> Result<Vec<String>, BenchError> {
+pub(super) fn write_shards(dir: &Path, count: u32) -> Result<Vec<String>, BenchError> {
     let names = Vec::from_iter((0..count).map(shard_name));
     names.iter().try_for_each(|name| write_shard(dir, name, 0))?;
     Ok(names)
@@ -256,7 +256,7 @@ fn time(
     Ok(Cost { elapsed: begun.elapsed().as_secs_f64(), cpu: used() - before })
 }
 
-fn output(mut command: Command, words: &str) -> Result<String, BenchError> {
+pub(super) fn output(mut command: Command, words: &str) -> Result<String, BenchError> {
     let output = command.args(words.split(' ')).output()?;
     if !output.status.success() {
         let (program, said) = (command.get_program(), String::from_utf8_lossy(&output.stderr));

@@ -1,0 +1,10 @@
+version: 3
+name: shards
+stages:
+  sum:
+    inputs: { parts: "dataset://parts" }
+    for-each: parts
+    run: |
+      mkdir out && cksum inputs/parts/*/rows | tee out/sum
+      echo "{\"bytes\": ${#RUNYARD_MATRIX_SHARD}}" >> "$RUNYARD_METRICS"
+    outputs: { sums: out }
