@@ -19,11 +19,15 @@ use crate::error::{TableError, shorten};
 use crate::input::Input;
 use crate::output::Output;
 use crate::pandas::{self, RangeIndex};
+use crate::sink::Column;
 
 pub(crate) fn read(input: &Input<'_>, output: &mut Output<'_>) -> Result<(), TableError> {
     let (schema, mut messages) = Messages::open(input)?;
     for field in &schema.fields {
-        output.add_column(pandas::typed_column(&field.name, field.declared_type))?;
+        output.add_column(Column {
+            is_class_label: schema.features.is_class_label(&field.name),
+            ..pandas::typed_column(&field.name, field.declared_type)
+        })?;
     }
     let index = add_range_index(input, &schema, &messages, output)?;
 

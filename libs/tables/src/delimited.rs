@@ -38,7 +38,7 @@ pub(crate) fn read(
 
     let mut dialect = dialect::detect(&mut text, is_tsv)?;
     dialect.header_offset += title_bytes;
-    let mut survey = Survey { dialect, shapes: Vec::new(), note: None };
+    let mut survey = Survey::empty(dialect);
     if needs_survey(input.purpose(), survey.dialect, text)? {
         survey = Survey::of(input, survey.dialect, output.sink)?;
     }
@@ -116,17 +116,17 @@ struct Survey {
     /// Empty if no column can have decimal commas.
     shapes: Vec<ColumnShapes>,
     note: Option<Note>,
+    joined_at: Option<u64>,
 }
 
 impl Survey {
     fn of(input: &Input<'_>, dialect: Dialect, sink: &dyn RowSink) -> Result<Self, TableError> {
-        let error = match Self::in_dialect(input, dialect, sink) {
-            Err(error) => error,
-            survey => return survey,
-        };
+        let quoted = Self::in_dialect(input, dialect, sink);
+        let suspect_line = quoted.as_ref().map_or_else(TableError::line, |it| it.joined_at);
 
-        // The file may be one of those that join their cells with tabs and quote nothing.
-        if let Some(line) = error.line()
+        // The file may be one of those that join their cells with tabs and quote nothing. Common
+        // Voice's do, although some of their sentences look escaped.
+        if let Some(line) = suspect_line
             && dialect.delimiter == b'\t'
             && let Ok(survey) = Self::in_dialect(input, Dialect { quoting: false, ..dialect }, sink)
         {
@@ -137,10 +137,14 @@ impl Survey {
             return Ok(Self { note: Some(Note { line: None, text }), ..survey });
         }
 
-        match input.purpose() {
-            Purpose::Preview => Ok(Self { dialect, shapes: Vec::new(), note: None }),
-            _ => Err(error),
+        match quoted {
+            Err(_) if input.purpose() == Purpose::Preview => Ok(Self::empty(dialect)),
+            quoted => quoted,
         }
+    }
+
+    fn empty(dialect: Dialect) -> Self {
+        Self { dialect, shapes: Vec::new(), note: None, joined_at: None }
     }
 
     fn in_dialect(
@@ -148,7 +152,7 @@ impl Survey {
         dialect: Dialect,
         sink: &dyn RowSink,
     ) -> Result<Self, TableError> {
-        let mut survey = Self { dialect, shapes: Vec::new(), note: None };
+        let mut survey = Self::empty(dialect);
         let Some(mut rows) = Rows::open(input, dialect, sink)? else {
             return Ok(survey);
         };
@@ -159,11 +163,11 @@ impl Survey {
             survey.shapes.resize_with(rows.header.width(), ColumnShapes::default);
         }
 
-        rows.for_each(|_, record| {
+        let summary = rows.for_each(|_, record| {
             let cells = survey.shapes.iter_mut().zip(record.texts());
             cells.for_each(|(shapes, text)| shapes.add(text));
             Ok(())
         })?;
-        Ok(survey)
+        Ok(Self { joined_at: summary.joined_at, ..survey })
     }
 }

@@ -161,6 +161,12 @@ impl fmt::Display for LeftOutReason {
     }
 }
 
+/// Returns whether a relative path is hidden, in a hidden folder, or [`FileKind::Auxiliary`].
+pub fn is_hidden_or_auxiliary(path: &str) -> bool {
+    path.split('/').any(|name| name.starts_with('.'))
+        || FileKind::of_path(path) == FileKind::Auxiliary
+}
+
 /// Removes the suffix of gzip or zstd from a file's name.
 pub fn without_compression_suffix(name: &str) -> &str {
     match name.rsplit_once('.') {

@@ -11,6 +11,7 @@ mod cell;
 mod compression;
 mod delimited;
 mod error;
+mod features;
 mod file_kind;
 mod input;
 mod json;
@@ -26,6 +27,7 @@ mod read;
 mod report;
 mod scalar;
 mod sink;
+mod splits;
 mod table_bytes;
 mod text;
 mod time;
@@ -33,7 +35,9 @@ mod zip;
 
 pub use cell::{Cell, CellKind, bool_letter, has_leading_zero};
 pub use error::{TableError, first_five, quote_cell, shorten};
-pub use file_kind::{FileKind, LeftOutReason, TableFormat, without_compression_suffix};
+pub use file_kind::{
+    FileKind, LeftOutReason, TableFormat, is_hidden_or_auxiliary, without_compression_suffix,
+};
 pub use input::{Purpose, ReadOptions};
 pub use json_value::scan::is_plain_decimal;
 pub use json_value::{CellBuffer, Json, NotJson, write_string as write_json_string};
@@ -45,6 +49,7 @@ pub use read::read;
 pub use report::{Contents, Note, TableReport};
 pub use scalar::write_float64;
 pub use sink::{Column, ColumnRole, DeclaredType, Position, RowSink, Stop, StoredNumber};
+pub use splits::{Splits, split_of_name};
 pub use table_bytes::{TableBytes, TableFile};
 pub use time::{DateOrder, parse_time_ms, time_readings};
 pub use zip::{ZipMember, zip_members};

@@ -23,6 +23,7 @@ use parquet::basic::Type as PhysicalType;
 use parquet::file::metadata::{ColumnChunkMetaData, ParquetMetaData, RowGroupMetaData};
 
 use crate::error::{TableError, shorten};
+use crate::features::{self, Features};
 use crate::input::{Input, Purpose};
 use crate::output::Output;
 use crate::pandas::{self, RangeIndex};
@@ -48,9 +49,7 @@ pub(crate) fn read(input: &Input<'_>, output: &mut Output<'_>) -> Result<(), Tab
         chunks.fold(0_u64, |sum, chunk| sum.saturating_add(chunk.num_values().max(0) as u64));
     output.sink.announce_size(rows, values)?;
 
-    let mut entries = metadata.file_metadata().key_value_metadata().into_iter().flatten();
-    let pandas = entries.find(|entry| entry.key == pandas::METADATA_KEY);
-    let pandas = pandas.and_then(|entry| entry.value.as_deref()).unwrap_or_default();
+    let pandas = metadata_entry(&metadata, pandas::METADATA_KEY).unwrap_or_default();
     let index = RangeIndex::add(pandas, || Ok(rows), input.purpose(), output)?;
 
     let source = Arc::new(PageSource::new(input, output.decompressed_bytes));
@@ -59,6 +58,11 @@ pub(crate) fn read(input: &Input<'_>, output: &mut Output<'_>) -> Result<(), Tab
     }
     output.decompressed_bytes = source.decompressed_bytes();
     Ok(())
+}
+
+fn metadata_entry<'a>(metadata: &'a ParquetMetaData, key: &str) -> Option<&'a str> {
+    let entries = metadata.file_metadata().key_value_metadata()?;
+    entries.iter().find(|entry| entry.key == key)?.value.as_deref()
 }
 
 fn damaged_file_error(cause: impl Display) -> TableError {
@@ -83,6 +87,7 @@ fn add_columns(
 ) -> Result<Vec<WantedField>, TableError> {
     let mut fields = Vec::new();
     let mut first_leaf = 0;
+    let features = Features::parse(metadata_entry(metadata, features::METADATA_KEY));
     for node in metadata.file_metadata().schema().get_fields() {
         let field = Field::new(node).ok_or_else(|| {
             let (name, limit) = (shorten(node.name()), field::DEPTH_MAX);
@@ -95,6 +100,7 @@ fn add_columns(
 
         let column = output.add_column(Column {
             has_doubles: node.is_primitive() && node.get_physical_type() == PhysicalType::DOUBLE,
+            is_class_label: features.is_class_label(node.name()),
             ..pandas::typed_column(node.name(), types::declared_type(node))
         })?;
         if output.wants(column) {

@@ -87,11 +87,18 @@ pub struct Column<'a> {
     pub is_index: bool,
     /// Whether all numbers are known to be as [`crate::write_float64`] writes them.
     pub has_doubles: bool,
+    /// Whether this is a `ClassLabel` of Hugging Face's `datasets`, in which -1 stands for no label.
+    pub is_class_label: bool,
 }
 
 impl<'a> Column<'a> {
-    pub(crate) const UNNAMED_INDEX: Self =
-        Self { name: "", declared_type: None, is_index: true, has_doubles: false };
+    pub(crate) const UNNAMED_INDEX: Self = Self {
+        name: "",
+        declared_type: None,
+        is_index: true,
+        has_doubles: false,
+        is_class_label: false,
+    };
 
     /// Returns whether a CSV file has no name for the column, or the one that pandas makes up.
     pub fn is_unnamed(&self) -> bool {
@@ -99,7 +106,13 @@ impl<'a> Column<'a> {
     }
 
     pub(crate) fn untyped(name: &'a str) -> Self {
-        Self { name, declared_type: None, is_index: false, has_doubles: false }
+        Self {
+            name,
+            declared_type: None,
+            is_index: false,
+            has_doubles: false,
+            is_class_label: false,
+        }
     }
 }
 

@@ -6,22 +6,10 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader};
 use std::path::Path;
 
-use runyard_tables::FileKind;
+use runyard_tables::{FileKind, split_of_name};
 
 use crate::files::DataFile;
 use crate::value::folded_name;
-
-/// The words in a path that name a split, each with the split's usual name.
-const SPLITS: [(&str, &str); 8] = [
-    ("train", "train"),
-    ("training", "train"),
-    ("test", "test"),
-    ("val", "validation"),
-    ("valid", "validation"),
-    ("validation", "validation"),
-    ("dev", "validation"),
-    ("eval", "validation"),
-];
 
 /// The added or changed files of one split and directory, and the reference's files that they should
 /// resemble, if any.
@@ -88,9 +76,7 @@ fn directory(file: &DataFile) -> &str {
 }
 
 fn split(file: &DataFile) -> &'static str {
-    let split_of = |word: &str| SPLITS.iter().find(|(known, _)| word.eq_ignore_ascii_case(known));
-    let mut words = file.name.split(|character: char| !character.is_ascii_alphabetic());
-    words.find_map(split_of).map_or("", |(_, name)| name)
+    file.name.split('/').find_map(split_of_name).unwrap_or_default()
 }
 
 fn are_equal(first: &Path, second: &Path) -> io::Result<bool> {

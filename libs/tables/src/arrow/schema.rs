@@ -3,6 +3,7 @@
 use super::damaged_file_error;
 use super::flatbuffer::Table;
 use crate::error::{TableError, shorten};
+use crate::features::{self, Features};
 use crate::input::Purpose;
 use crate::pandas;
 use crate::scalar::{NANOS_PER_DAY, ValueType};
@@ -15,6 +16,7 @@ const SCHEMA_BYTES_MAX: usize = 64 << 20;
 pub(super) struct Schema {
     pub(super) fields: Vec<Field>,
     pub(super) pandas_metadata: Option<String>,
+    pub(super) features: Features,
 }
 
 pub(super) struct Field {
@@ -85,10 +87,13 @@ impl Schema {
                 None => damaged_file_error("invalid or oversized schema"),
             })?;
 
-        let mut entries = schema.tables(2).into_iter().flatten().flatten();
-        let pandas = entries.find(|entry| entry.string(0) == Some(pandas::METADATA_KEY));
-        let pandas_metadata = pandas.and_then(|entry| entry.string(1)).map(str::to_owned);
-        Ok(Self { fields, pandas_metadata })
+        let entry = |key: &str| {
+            let mut entries = schema.tables(2).into_iter().flatten().flatten();
+            let found = entries.find(|entry| entry.string(0) == Some(key));
+            found.and_then(|entry| entry.string(1)).map(str::to_owned)
+        };
+        let features = Features::parse(entry(features::METADATA_KEY).as_deref());
+        Ok(Self { fields, pandas_metadata: entry(pandas::METADATA_KEY), features })
     }
 }
 

@@ -18,7 +18,7 @@ pub(super) struct Irregularities {
     /// its lines has as many cells as a row.
     possibly_joined_at: Option<u64>,
     /// The line of the first such record that is also tab-separated or has a numeric column.
-    probably_joined_at: Option<u64>,
+    pub(super) probably_joined_at: Option<u64>,
 }
 
 impl Irregularities {

@@ -32,6 +32,8 @@ pub(super) struct Rows<'a> {
 
 pub(super) struct PassSummary {
     pub(super) notes: Vec<Note>,
+    /// The line of the first quoted cell that seems to enclose rows of several columns.
+    pub(super) joined_at: Option<u64>,
     pub(super) decompressed_bytes: u64,
 }
 
@@ -125,12 +127,13 @@ impl<'a> Rows<'a> {
     fn finish(mut self) -> Result<PassSummary, TableError> {
         self.irregularities.empty_rows += self.pending_empty_rows.0;
 
+        let joined_at = self.irregularities.probably_joined_at.filter(|_| self.header.width() > 1);
         let mut notes = self.irregularities.into_notes()?;
         if let Some(line) = self.text.windows_1252_line {
             let text = "the text is not UTF-8, and is read as Windows-1252 (Latin-1)".to_owned();
             notes.push(Note { line: Some(line), text });
         }
-        Ok(PassSummary { notes, decompressed_bytes: self.text.decompressed_bytes() })
+        Ok(PassSummary { notes, joined_at, decompressed_bytes: self.text.decompressed_bytes() })
     }
 
     /// Returns whether a blank line stands for an empty cell.

@@ -103,3 +103,15 @@ fn unclosed_quote_does_not_load_the_rest_of_the_file() {
 fn title_above_the_header_is_named_as_a_cause() {
     assert_refused("t.csv", "Report\nx,y\n1,2\n", "remove any title above the header");
 }
+
+#[test]
+fn escaped_sentence_does_not_let_stray_quotes_in_a_tsv_swallow_rows() {
+    let sentences = ["\"\"\"Bye,\"\" he said.\"", "\"Open", "Plain", "Closed\""];
+    let lines = sentences.map(|sentence| format!("a.mp3\t{sentence}\t2\n")).concat();
+    let tsv = table("t.tsv", format!("path\tsentence\tup_votes\n{lines}"));
+    assert_eq!(Vec::from_iter(tsv.rows.iter().map(|row| row[1].as_str())), sentences);
+
+    // The other lines show that these quotes are a library's.
+    let code = table("t.tsv", "n\tcode\n1\t\"if a:\n\tb(\"\"\"\")\"\n2\t\"c\nd\"\n");
+    assert_eq!(code.rows, [["1", "if a:\n\tb(\"\")"], ["2", "c\nd"]]);
+}
