@@ -14,7 +14,7 @@ use super::rows::{Column, Rows};
 pub(super) enum LabelKind {
     /// Numbers or booleans. They are compared by value, and `NA` or `None` is a missing value.
     Numbers,
-    /// Words, codes or objects. They are compared as written, and `NA` or `None` is a class.
+    /// Words, codes or objects. They are compared as written, and `NA`, `nan` or `None` is a class.
     Text,
     Lists(ListKind),
 }
@@ -35,7 +35,7 @@ impl LabelKind {
     /// Returns a text that is equal for equal labels, or `None` if the label is missing.
     pub(super) fn label(self, cell: Cell<'_>) -> Option<Cow<'_, str>> {
         match self {
-            Self::Text => text_label(cell),
+            Self::Text => word_label(cell),
             _ if is_missing(cell) => None,
             Self::Numbers => Some(number_label(cell)),
             Self::Lists(kind) => Some(kind.label(cell).into()),
@@ -45,7 +45,7 @@ impl LabelKind {
     /// Returns whether a ground-truth cell holds a label. Only text can have an empty one.
     pub(super) fn has_label(self, cell: Cell<'_>) -> bool {
         match self {
-            Self::Text => text_label(cell).is_some(),
+            Self::Text => word_label(cell).is_some(),
             _ => !cell.is_blank() && !is_missing(cell),
         }
     }
@@ -136,6 +136,12 @@ pub(super) fn number_label(cell: Cell<'_>) -> Cow<'_, str> {
     }
 }
 
+/// Returns the label of a cell among words, where `nan` can be a class, such as a language's code.
+fn word_label(cell: Cell<'_>) -> Option<Cow<'_, str>> {
+    let is_word = cell.kind != CellKind::Number && cell.trimmed() == "nan";
+    if is_word { Some("nan".into()) } else { text_label(cell) }
+}
+
 /// Returns the text as written, except that `1.0` is `1`, `True` is `true`, and objects are in
 /// canonical form.
 pub(super) fn text_label(cell: Cell<'_>) -> Option<Cow<'_, str>> {
@@ -170,8 +176,16 @@ mod tests {
         ];
         for kind in [LabelKind::Numbers, LabelKind::Text] {
             assert!(cells.iter().all(|cell| kind.label(*cell).as_deref() == Some("7")), "{kind:?}");
-            assert_eq!(kind.label(Cell::new(CellKind::Untyped, "nan")), None);
+            assert_eq!(kind.label(Cell::new(CellKind::Untyped, "NaN")), None);
             assert_eq!(kind.label(Cell::new(CellKind::Text, "cat")).as_deref(), Some("cat"));
         }
+    }
+
+    #[test]
+    fn nan_is_a_class_only_among_words() {
+        let word = Cell::new(CellKind::Untyped, "nan");
+        assert_eq!(LabelKind::Text.label(word).as_deref(), Some("nan"));
+        assert!(LabelKind::Text.has_label(word) && !LabelKind::Numbers.has_label(word));
+        assert!(!LabelKind::Text.has_label(Cell::new(CellKind::Number, "nan")));
     }
 }
