@@ -1,12 +1,17 @@
 //! Splits the input of a stage with `for-each` into one stored tree for each shard.
 
+use std::collections::BTreeSet;
+
 use runyard_blobs::BlobStore;
 use runyard_blobs::tree::{self, BuiltTree};
 use runyard_leader::resolve::ResolveFailure;
 use runyard_leader::stage_spec::{chosen_input, include_patterns};
-use runyard_pipeline::{IncludeFilter, Input, RUN_TASKS_MAX, STAGE_TASKS_MAX, Source, Stage};
+use runyard_pipeline::{
+    ExampleLayout, IncludeFilter, Input, RUN_TASKS_MAX, STAGE_TASKS_MAX, Source, Stage,
+};
 use runyard_state::Resolution;
 use runyard_state::entity::{ResolvedInput, ResolvedSource, Run};
+use runyard_tables::{Splits, is_hidden_or_auxiliary};
 use runyard_types::Cause;
 
 use super::built_trees::store_failure;
@@ -38,7 +43,8 @@ pub(super) fn expand(
         .filter(|it| !it.optional && !matches!(it.source, Source::Remote(_)));
     if let Some(Input { chosen_patterns, .. }) = chosen {
         let filter = IncludeFilter::new(chosen_patterns).map_err(|reason| failure(&reason))?;
-        if !listing.files.iter().any(|file| file.size > 0 && filter.matches(file.path.as_str())) {
+        let mut data = listing.files.iter().filter(|it| !is_hidden_or_auxiliary(it.path.as_str()));
+        if !data.any(|file| file.size > 0 && filter.matches(file.path.as_str())) {
             let patterns = chosen_patterns.join("`, `");
             return Err(failure(&format!(
                 "it has no data in `{patterns}`; {}",
@@ -46,7 +52,17 @@ pub(super) fn expand(
             )));
         }
     }
-    let trees = tree::split(&listing).map_err(|error| failure(&error.to_string()))?;
+    let names = shard_names(listing.files.iter().map(|file| file.path.as_str()));
+    let mut trees = tree::split(&listing).map_err(|error| failure(&error.to_string()))?;
+    trees.retain(|name, _| names.contains(name.as_str()));
+    // The shards are one test, and no task sees the names of the others.
+    let reads_tables =
+        stage.examples.as_ref().is_some_and(|it| matches!(it.layout, ExampleLayout::Rows(_)));
+    if reads_tables && Splits::of_tables(&Vec::from_iter(names)).is_some() {
+        return Err(failure(
+            "its shards are named like several splits, so some may be training data; select the test's with `include`",
+        ));
+    }
 
     let count = trees.len() as u64;
     let others =
@@ -75,4 +91,24 @@ pub(super) fn expand(
         stored.map_err(|error| store_failure(name, &error))?;
     }
     Ok(Resolution::Expand { input: Box::new(input), shards })
+}
+
+/// Returns the top-level files and folders that hold more than hidden files and the markers of tools.
+fn shard_names<'a>(paths: impl Iterator<Item = &'a str>) -> BTreeSet<&'a str> {
+    paths
+        .filter(|path| !is_hidden_or_auxiliary(path))
+        .filter_map(|it| it.split('/').next())
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn markers_and_hidden_files_are_no_shards() {
+        let paths = "_SUCCESS .a.csv.crc .gitattributes Thumbs.db __MACOSX/b/1.jpg .cache/x \
+                     empty/.gitkeep a.csv b/.labels b/1.jpg _c.csv";
+        assert_eq!(shard_names(paths.split(' ')), BTreeSet::from(["_c.csv", "a.csv", "b"]));
+    }
 }
