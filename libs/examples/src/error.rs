@@ -1,5 +1,7 @@
 //! Why test data cannot be read.
 
+use runyard_tables::Splits;
+
 /// A problem with the test data. Both texts may quote the data, so callers escape them.
 #[derive(Debug, thiserror::Error)]
 #[error("{problem}; {remedy}")]
@@ -13,6 +15,17 @@ pub struct ExamplesError {
 impl ExamplesError {
     pub(crate) fn new(problem: impl Into<String>, remedy: impl Into<String>) -> Self {
         Self { problem: problem.into(), remedy: remedy.into(), lacks_classes: false }
+    }
+
+    pub(crate) fn several_splits(from: &str, splits: &Splits<'_>, other_remedy: &str) -> Self {
+        let test = match splits.plain_test() {
+            Some((_, parts)) if parts.len() == 1 => format!("`{from}/{}`", parts.concat()),
+            _ => "the test's file or folder".to_owned(),
+        };
+        Self::new(
+            format!("`{from}` has several splits, so some examples may be training data"),
+            format!("name only {test}{other_remedy}"),
+        )
     }
 
     pub(crate) fn without_classes(problem: String, remedy: &str) -> Self {

@@ -1,14 +1,17 @@
-//! Reads a folder with one file for each example. Labels are its subfolders, or files in a second folder.
+//! Reads a folder with one file for each example. Labels are its subfolders, its metadata, or other files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use runyard_tables::FileKind;
+use runyard_tables::{Splits, is_hidden_or_auxiliary};
 use runyard_text::decode_text;
 
 use crate::error::ExamplesError;
 use crate::example::{Example, LABEL, Value};
+use crate::left_out::{self, has_extension};
+use crate::metadata::{self, Metadata};
 use crate::reader::{ExampleReader, Visitor};
+use crate::yolo;
 
 /// The extensions of images, audio and video.
 const MEDIA: &str = "aac aif aiff avi avif bmp dcm flac gif heic jfif jp2 jpeg jpg m4a mkv mov mp3 mp4 \
@@ -25,10 +28,18 @@ pub(crate) fn read(
 ) -> Result<Vec<String>, ExamplesError> {
     let from = reader.examples.from.as_str();
     let mut notes = Vec::new();
-    let (mut names, mut others) = (list(reader, from)?, Vec::new());
+    let files = list(reader, from)?;
+    let Metadata { tables, labels: listed } =
+        if label_folder.is_none() { metadata::read(reader, &files)? } else { Metadata::default() };
     // As in torchvision's and Hugging Face's loaders, annotations beside the media are no examples.
-    if names.iter().any(|name| is_media(name)) {
-        (names, others) = names.into_iter().partition(|name| is_media(name));
+    let has_media = files.iter().any(|name| is_media(name));
+    let is_example = |name: &String| {
+        if listed.is_empty() { !has_media || is_media(name) } else { listed.contains_key(name) }
+    };
+    let (names, mut others): (Vec<_>, Vec<_>) =
+        files.into_iter().filter(|name| !tables.contains(name)).partition(is_example);
+    if let Some(splits) = Splits::of_files(&Vec::from_iter(names.iter().map(String::as_str))) {
+        return Err(ExamplesError::several_splits(from, &splits, ""));
     }
 
     let labels: Vec<Value> = match label_folder {
@@ -39,19 +50,41 @@ pub(crate) fn read(
                     "move the labels into another folder, or list each pair in a table",
                 ));
             }
-            let files =
-                if folder == from { std::mem::take(&mut others) } else { list(reader, folder)? };
+            let files = if folder == from { others.clone() } else { list(reader, folder)? };
             let paired = pair((from, &names), (folder, &files), &mut notes)?;
-            let labels = paired.iter().map(|name| file_label(reader, format!("{folder}/{name}")));
-            labels.collect::<Result<_, _>>()?
+            let used: BTreeSet<&str> = paired.iter().flatten().copied().collect();
+            let unused = Vec::from_iter(files.iter().filter(|it| !used.contains(it.as_str())));
+            if folder == from {
+                others = unused.into_iter().cloned().collect();
+            } else {
+                notes.extend(left_out::note(folder, &unused, "the label of no example"));
+            }
+            paired_labels(reader, &names, (folder, &paired), &mut notes)?
         }
-        None => classes(reader, &names)?,
+        None if tables.is_empty() => classes(reader, &names)?,
+        None => {
+            names.iter().map(|name| listed.get(name).cloned().unwrap_or(Value::Missing)).collect()
+        }
     };
-    notes.extend(left_out_note(from, &others, "no image, audio or video"));
+
+    let reason = if tables.is_empty() { "no image, audio or video" } else { "not in the metadata" };
+    let lost = left_out::without_sidecars(&stems(&names), &others);
+    let remedy = "remove those files, or name a table that lists the examples as the test data";
+    left_out::require_few(
+        from,
+        (&lost, reason),
+        [lost.len(), names.len()].map(|it| it as u64),
+        remedy,
+    )?;
+    notes.extend(left_out::note(from, &others, reason));
 
     for (name, label) in names.into_iter().zip(labels) {
         let path = format!("{from}/{name}");
-        let label_text = if let Value::Text(text) = &label { Some(text.clone()) } else { None };
+        let label_text = if let Value::Text(text) | Value::Json(text) = &label {
+            Some(text.clone())
+        } else {
+            None
+        };
         let values = vec![("path".into(), Value::File(path.clone())), (LABEL.into(), label)];
         visit(Example { id: Some(name), source: path, values, label_text })?;
     }
@@ -80,7 +113,7 @@ pub(crate) fn list(reader: &ExampleReader<'_>, folder: &str) -> Result<Vec<Strin
                 ExamplesError::new(problem, "rename the file")
             })?;
             let path = format!("{prefix}{name}");
-            if name.starts_with('.') || FileKind::of_path(&path) == FileKind::Auxiliary {
+            if is_hidden_or_auxiliary(&path) {
                 continue;
             }
             if fs_err::metadata(entry.path())?.is_dir() {
@@ -94,26 +127,15 @@ pub(crate) fn list(reader: &ExampleReader<'_>, folder: &str) -> Result<Vec<Strin
     Ok(names)
 }
 
-fn extension(name: &str) -> String {
-    Path::new(name).extension().unwrap_or_default().to_string_lossy().to_ascii_lowercase()
-}
-
 /// Returns whether a file is named like an image, audio or video.
 pub fn is_media(name: &str) -> bool {
-    let extension = extension(name);
-    MEDIA.split_whitespace().any(|known| known == extension)
+    has_extension(name, MEDIA)
 }
 
 fn is_document(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
     let stem = name.strip_suffix(".md").or(name.strip_suffix(".txt")).unwrap_or(&name);
     matches!(stem, "readme" | "license" | "licence")
-}
-
-fn left_out_note(folder: &str, names: &[impl AsRef<str>], reason: &str) -> Option<String> {
-    let (first, count) = (names.first()?.as_ref(), names.len());
-    let more = if count > 1 { format!(" and {} more", count - 1) } else { String::new() };
-    Some(format!("left out `{folder}/{first}`{more}: {reason}"))
 }
 
 /// Returns each file's subfolder, or no labels if the folder has none.
@@ -152,7 +174,7 @@ fn pair<'a>(
     (from, names): (&str, &[String]),
     (folder, labels): (&str, &'a [String]),
     notes: &mut Vec<String>,
-) -> Result<Vec<&'a str>, ExamplesError> {
+) -> Result<Vec<Option<&'a str>>, ExamplesError> {
     let (mut wanted, mut offered) = (stems(names), stems(labels));
     if !has_common_stem(&wanted, &offered) {
         (wanted, offered) = (without_shared_ending(wanted), without_shared_ending(offered));
@@ -168,27 +190,50 @@ fn pair<'a>(
         by_stem.entry(stem).or_default().push(label);
     }
     let label_of = |(stem, name): (&&str, &String)| match by_stem.get(stem).map(Vec::as_slice) {
-        Some([label]) => Ok(*label),
+        Some([label]) => Ok(Some(*label)),
         Some([first, second, ..]) => Err(ExamplesError::new(
             format!("both `{first}` and `{second}` in `{folder}` could be the label of `{name}`"),
             "keep one file for each example there",
         )),
-        _ => Err(ExamplesError::new(
-            format!("`{from}/{name}` has no file of the same name in `{folder}`"),
-            "add its label, or remove it; only the extension, and a part such as `_mask` or `mask_`, may differ",
-        )),
+        _ => Ok(None),
     };
-    let paired: Vec<&str> = wanted.iter().zip(names).map(label_of).collect::<Result<_, _>>()?;
+    let paired: Vec<_> = wanted.iter().zip(names).map(label_of).collect::<Result<_, _>>()?;
 
-    if ignores_starts && let Some((name, label)) = names.first().zip(paired.first()) {
+    if ignores_starts && let Some((name, Some(label))) = names.first().zip(paired.first()) {
         notes.push(format!(
             "the names in `{from}` and `{folder}` start differently, so `{label}` is the label of `{name}`"
         ));
     }
-    let used: BTreeSet<&str> = paired.iter().copied().collect();
-    let unused: Vec<&String> = labels.iter().filter(|it| !used.contains(it.as_str())).collect();
-    notes.extend(left_out_note(folder, &unused, "the label of no example"));
     Ok(paired)
+}
+
+/// Reads the `paired` label of each example. Only among YOLO's boxes may one be missing.
+fn paired_labels(
+    reader: &ExampleReader<'_>,
+    names: &[String],
+    (folder, paired): (&str, &[Option<&str>]),
+    notes: &mut Vec<String>,
+) -> Result<Vec<Value>, ExamplesError> {
+    let read = |name: &str| file_label(reader, format!("{folder}/{name}"));
+    let labels = paired.iter().map(|name| name.map(read).transpose());
+    let labels: Vec<Option<Value>> = labels.collect::<Result<_, _>>()?;
+
+    if let Some((name, _)) = names.iter().zip(&labels).find(|(_, label)| label.is_none()) {
+        if reader.metric_with_labels().is_some() || !yolo::are_boxes(labels.iter().flatten()) {
+            return Err(ExamplesError::new(
+                format!(
+                    "`{}/{name}` has no file of the same name in `{folder}`",
+                    reader.examples.from
+                ),
+                "add its label, which may be an empty `.txt` file, or remove it; only the extension, and a \
+                 part such as `_mask` or `mask_`, may differ",
+            ));
+        }
+        let count = labels.iter().filter(|label| label.is_none()).count();
+        notes
+            .push(format!("no label file means no objects, as in YOLO, for {count} of the images"));
+    }
+    Ok(labels.into_iter().map(|label| label.unwrap_or(Value::Text(String::new()))).collect())
 }
 
 fn has_common_stem(first: &[&str], second: &[&str]) -> bool {
@@ -225,7 +270,7 @@ fn without_shared_start(stems: Vec<&str>) -> Vec<&str> {
 
 /// Returns the text of a `.txt` file, and any other file as it is.
 fn file_label(reader: &ExampleReader<'_>, path: String) -> Result<Value, ExamplesError> {
-    if extension(&path) != "txt" {
+    if !has_extension(&path, "txt") {
         let Some(metric) = reader.metric_with_labels() else { return Ok(Value::File(path)) };
         return Err(ExamplesError::new(
             format!("`{metric}` needs a class or a number, but the label `{path}` is a file"),

@@ -5,7 +5,7 @@ use runyard_pipeline::ExampleLayout;
 use crate::error::ExamplesError;
 use crate::example::Example;
 use crate::reader::ExampleReader;
-use crate::{folder, table};
+use crate::{folder, metadata, table};
 
 impl ExampleReader<'_> {
     /// Calls `visit` for each example, and returns notes on what was left out or read in an unusual way.
@@ -46,5 +46,13 @@ impl ExampleReader<'_> {
     /// Fails if it is no folder, or cannot be read.
     pub fn list_files(&self, folder: &str) -> Result<Vec<String>, ExamplesError> {
         folder::list(self, folder)
+    }
+
+    /// Returns the tables among the `files` of `from` that list its examples, such as `metadata.csv`.
+    ///
+    /// # Errors
+    /// Fails if one cannot be read, or lists a file that is missing.
+    pub fn metadata_tables(&self, files: &[String]) -> Result<Vec<String>, ExamplesError> {
+        Ok(metadata::read(self, files)?.tables)
     }
 }

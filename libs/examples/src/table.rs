@@ -1,19 +1,22 @@
 //! Reads a table, or a folder of tables, with one row for each example.
 
-mod rows;
+pub(crate) mod rows;
 
 use std::collections::{BTreeMap, HashMap};
 
 use runyard_checks::{DataFile, list_data_files};
 use runyard_pipeline::{ExampleColumns, ExampleId};
-use runyard_tables::{CellKind, quote_cell};
+use runyard_tables::{CellKind, Splits, is_hidden_or_auxiliary, quote_cell, split_of_name};
 
 use self::rows::{RawCell, read_rows};
-use crate::embedded;
 use crate::error::ExamplesError;
 use crate::example::{Example, Value};
 use crate::reader::{ExampleReader, Visitor};
 use crate::typing::{is_missing, number_json, scalar_json};
+use crate::{embedded, left_out};
+
+/// The key of `where` that also selects files by their names, as in `test-00000-of-00002.parquet`.
+pub const SPLIT_COLUMN: &str = "split";
 
 /// What the first pass has found in a column. Only cells of CSV count.
 #[derive(Default)]
@@ -39,32 +42,62 @@ pub(crate) fn read(
     settings: &ExampleColumns,
     visit: &mut Visitor<'_>,
 ) -> Result<Vec<String>, ExamplesError> {
-    let files = data_files(reader)?;
+    let split = settings.filter.get(SPLIT_COLUMN).and_then(|value| split_of_name(value));
+    let files = data_files(reader, split)?;
     let id_column = if let ExampleId::Column(name) = &settings.id { Some(&**name) } else { None };
     let mut table = Table { reader, settings, facts: BTreeMap::new(), ids: HashMap::new() };
 
     // A CSV column's type depends on all of its cells, so the data is read twice.
-    let mut notes = Vec::new();
+    let (mut notes, mut unread, mut unread_bytes, mut read_bytes) = (Vec::new(), Vec::new(), 0, 0);
     for (file, shown) in &files {
-        notes.extend(read_rows((file, shown), id_column, &mut |_, cells| {
+        let (file_notes, reason) = read_rows((file, shown), id_column, &mut |_, cells| {
             cells.iter().for_each(|cell| table.observe(cell));
             Ok(())
-        })?);
+        })?;
+        notes.extend(file_notes);
+        match reason {
+            None => read_bytes += fs_err::metadata(&file.path)?.len(),
+            Some(reason) if left_out::is_unread_table(&file.name, reason) => {
+                unread_bytes += fs_err::metadata(&file.path)?.len();
+                unread.push(file.name.as_str());
+            }
+            Some(_) => {}
+        }
     }
     if table.facts.is_empty() {
         return Ok(notes);
     }
+    left_out::require_few(
+        &reader.examples.from,
+        (&unread, "a table that cannot be read"),
+        [unread_bytes, read_bytes],
+        "remove it, or write it as CSV, JSON Lines or Parquet, plain or with gzip or zstd",
+    )?;
+
+    // Without such a column, the files' names have settled `where`.
+    let mut settled = settings.clone();
+    let is_selected =
+        |(file, _): &(DataFile, String)| file.name.split('/').any(|it| split_of_name(it) == split);
+    if split.is_some() && !table.facts.contains_key(SPLIT_COLUMN) && files.iter().all(is_selected) {
+        settled.filter.remove(SPLIT_COLUMN);
+    }
+    let mut table = Table { settings: &settled, ..table };
     table.check_columns()?;
     notes.extend(table.facts.iter().filter_map(|(name, facts)| {
         let text = facts.first_text.as_ref().filter(|_| facts.scalar_count > facts.text_count)?;
         Some(format!("the column `{name}` is read as text, because it has {}", quote_cell(text)))
     }));
 
-    let mut left_out_count = 0_u64;
+    let (mut left_out_count, mut unlabeled_count) = (0_u64, 0_u64);
     for (file, shown) in &files {
         read_rows((file, shown), id_column, &mut |position, cells| {
             if !table.is_selected(cells) {
                 left_out_count += 1;
+                return Ok(());
+            }
+            let is_label = |cell: &RawCell| settings.label.as_ref() == Some(&cell.column);
+            if cells.iter().any(|cell| cell.is_class_label && cell.text == "-1" && is_label(cell)) {
+                unlabeled_count += 1;
                 return Ok(());
             }
             let prefix = if files.len() > 1 { format!("{}, ", file.name) } else { String::new() };
@@ -77,18 +110,37 @@ pub(crate) fn read(
     if left_out_count > 0 {
         notes.push(format!("`where` leaves out {left_out_count} of the rows"));
     }
+    if unlabeled_count > 0 {
+        notes.push(format!(
+            "left out {unlabeled_count} of the rows: a `ClassLabel` of -1 is no label"
+        ));
+    }
     Ok(notes)
 }
 
-/// Returns the files to read, each with its path from the working directory.
-fn data_files(reader: &ExampleReader<'_>) -> Result<Vec<(DataFile, String)>, ExamplesError> {
+/// Returns the files to read, each with its path from the working directory. Of several splits, only
+/// the `wanted` one is read.
+fn data_files(
+    reader: &ExampleReader<'_>,
+    wanted: Option<&str>,
+) -> Result<Vec<(DataFile, String)>, ExamplesError> {
     let from = &reader.examples.from;
     let path = reader.require(from)?;
     let with_path = |file: DataFile| {
         let shown = if path.is_dir() { format!("{from}/{}", file.name) } else { from.clone() };
         (file, shown)
     };
-    Ok(list_data_files(&path)?.into_iter().map(with_path).collect())
+    let mut files = list_data_files(&path)?;
+    files.retain(|file| !path.is_dir() || !is_hidden_or_auxiliary(&file.name));
+
+    let splits = Splits::of_tables(&Vec::from_iter(files.iter().map(|file| file.name.as_str())));
+    if let (Some(splits), None) = (&splits, wanted) {
+        let remedy = ", or select its files, as in `where: { split: test }`";
+        return Err(ExamplesError::several_splits(from, splits, remedy));
+    }
+    let is_wanted =
+        |file: &&DataFile| splits.as_ref().is_none_or(|it| it.split_of(&file.name) == wanted);
+    Ok(files.iter().filter(is_wanted).cloned().map(with_path).collect())
 }
 
 /// Lists columns for a message. Of many, it keeps the first and the last, where labels usually are.

@@ -9,16 +9,17 @@ use runyard_tables::{
 use crate::error::ExamplesError;
 
 /// A cell of a named column.
-pub(super) struct RawCell {
-    pub(super) column: String,
-    pub(super) kind: CellKind,
-    pub(super) is_binary: bool,
-    pub(super) text: String,
+pub(crate) struct RawCell {
+    pub(crate) column: String,
+    pub(crate) kind: CellKind,
+    pub(crate) is_binary: bool,
+    pub(crate) is_class_label: bool,
+    pub(crate) text: String,
 }
 
 impl RawCell {
     /// Returns whether only the text shows the cell's type, as in CSV.
-    pub(super) fn is_untyped(&self) -> bool {
+    pub(crate) fn is_untyped(&self) -> bool {
         matches!(self.kind, CellKind::Unquoted | CellKind::Quoted)
     }
 }
@@ -26,12 +27,12 @@ impl RawCell {
 type RowVisitor<'a> = dyn FnMut(Position, &[RawCell]) -> Result<(), ExamplesError> + 'a;
 
 /// Calls `visit` for each row of `file` but empty ones and repeated headers, and returns the reader's
-/// notes. `shown` names the file in messages.
-pub(super) fn read_rows(
+/// notes, and whether it left the file out. `shown` names the file in messages.
+pub(crate) fn read_rows(
     (file, shown): (&DataFile, &str),
     id_column: Option<&str>,
     visit: &mut RowVisitor<'_>,
-) -> Result<Vec<String>, ExamplesError> {
+) -> Result<(Vec<String>, Option<LeftOutReason>), ExamplesError> {
     let (columns, cells, position) = (Vec::new(), Vec::new(), Position::Row(0));
     let mut sink = Collector { shown, id_column, visit, columns, cells, position, error: None };
     let contents = file.read(&mut sink);
@@ -41,10 +42,12 @@ pub(super) fn read_rows(
 
     match contents {
         Ok(Contents::Table(report)) => {
-            Ok(report.notes.iter().map(|note| format!("`{shown}`: {note}")).collect())
+            Ok((report.notes.iter().map(|note| format!("`{shown}`: {note}")).collect(), None))
         }
-        Ok(Contents::LeftOut(LeftOutReason::Auxiliary)) => Ok(Vec::new()),
-        Ok(Contents::LeftOut(reason)) => Ok(vec![format!("left out `{shown}`: {reason}")]),
+        Ok(Contents::LeftOut(LeftOutReason::Auxiliary)) => Ok((Vec::new(), None)),
+        Ok(Contents::LeftOut(reason)) => {
+            Ok((vec![format!("left out `{shown}`: {reason}")], Some(reason)))
+        }
         Err(error) => {
             Err(ExamplesError::new(format!("cannot read `{shown}`: {error}"), "correct the file"))
         }
@@ -55,8 +58,8 @@ struct Collector<'a, 'v> {
     shown: &'a str,
     id_column: Option<&'a str>,
     visit: &'a mut RowVisitor<'v>,
-    /// Each column's name, and whether it is binary.
-    columns: Vec<(String, bool)>,
+    /// Each column's name, whether it is binary, and whether it is a `ClassLabel`.
+    columns: Vec<(String, bool, bool)>,
     cells: Vec<RawCell>,
     position: Position,
     /// Why the read was stopped.
@@ -73,11 +76,12 @@ impl Collector<'_, '_> {
 impl RowSink for Collector<'_, '_> {
     fn add_column(&mut self, column: Column<'_>) -> Result<bool, Stop> {
         let name = column.name.trim();
-        if !name.is_empty() && self.columns.iter().any(|(known, _)| known == name) {
+        if !name.is_empty() && self.columns.iter().any(|(known, ..)| known == name) {
             let problem = format!("several columns of `{}` are named `{name}`", self.shown);
             return Err(self.stop(ExamplesError::new(problem, "rename them")));
         }
-        self.columns.push((name.to_owned(), column.declared_type == Some(DeclaredType::Binary)));
+        let is_binary = column.declared_type == Some(DeclaredType::Binary);
+        self.columns.push((name.to_owned(), is_binary, column.is_class_label));
         // A column without a name is a row number, as pandas and R write it.
         Ok(!name.is_empty() && !column.is_index)
     }
@@ -89,8 +93,14 @@ impl RowSink for Collector<'_, '_> {
     }
 
     fn cell(&mut self, column: usize, Cell { kind, text }: Cell<'_>) -> Result<(), Stop> {
-        if let Some((column, is_binary)) = self.columns.get(column).cloned() {
-            self.cells.push(RawCell { column, kind, is_binary, text: text.to_owned() });
+        if let Some((column, is_binary, is_class_label)) = self.columns.get(column).cloned() {
+            self.cells.push(RawCell {
+                column,
+                kind,
+                is_binary,
+                is_class_label,
+                text: text.to_owned(),
+            });
         }
         Ok(())
     }

@@ -111,3 +111,56 @@ fn changed_mask_changes_the_target() {
     };
     assert!(hash("a") == hash("a") && hash("a") != hash("b"));
 }
+
+#[test]
+fn folder_with_several_splits_is_refused() {
+    let files = named(&["v/train/a/1.jpg", "v/val/a/2.jpg"]);
+    assert_refused(Project::new(&files, "from: v, metric: accuracy").predict("1"), "`v/val`");
+}
+
+#[test]
+fn missing_label_file_is_background_only_among_yolo_boxes() {
+    let seen = |label| {
+        let files =
+            [("in/1.jpg", ""), ("in/2.jpg", ""), ("out/1.txt", label), ("out/classes.txt", "a")];
+        Project::new(&files, PAIRED).run(SHOW_LABEL)
+    };
+    for label in ["0 0.4 0.6 0.1 0.3", "7 0 0 1 0 1 1"] {
+        assert_eq!(seen(label).expect(label).column("seen"), [label, "-"]);
+    }
+    for label in ["a transcript", "3", "0 40 60 10 30", ""] {
+        assert_refused(seen(label), "`in/2.jpg` has no file of the same name");
+    }
+}
+
+#[test]
+fn metadata_file_has_the_labels_in_place_of_the_subfolders() {
+    let outcome = |table| {
+        let files = [("v/metadata.csv", table), ("v/cam0/1.jpg", ""), ("v/cam1/2.jpg", "")];
+        Project::new(&files, "from: v, metric: accuracy").predict("1")
+    };
+    let labels = |table| outcome(table).expect("succeeds").column("y_true");
+    assert_eq!(labels("file_name,label\ncam1/2.jpg,dog\ncam0/1.jpg,cat\n"), ["cat", "dog"]);
+    assert_eq!(labels("camera,place\ncam0,door\n"), ["cam0", "cam1"]);
+
+    assert_refused(outcome("file_name,pet\ncam0/1.jpg,cat\n"), "has no `label`");
+    assert_refused(outcome("file_name,label\ncam0/9.jpg,cat\n"), "is not in the folder");
+    assert_refused(outcome("file_name,label\ncam0/1.jpg,cat\n"), "left out `v/cam1/2.jpg`");
+}
+
+#[test]
+fn leaving_out_over_one_percent_is_refused_except_for_sidecars() {
+    let outcome = |image_count: usize, others: &[&str]| {
+        let mut project = Project::new(&named(others), "from: v, metric: accuracy");
+        (0..image_count).for_each(|n| project.write(&format!("v/{}/{n}.png", n % 2), b""));
+        project.predict("1")
+    };
+    outcome(99, &["v/0/x.pdf"]).expect("is 1%");
+    assert_refused(
+        outcome(98, &["v/0/x.pdf"]),
+        "over 1% of the test would be left out `v/0/x.pdf`",
+    );
+
+    outcome(2, &["v/0/0.png.json", "v/1/1_points.npy", "v/classes.txt"]).expect("are sidecars");
+    assert_refused(outcome(2, &["v/0/x.txt", "v/0/y.txt", "v/1/z.txt"]), "over 1%");
+}

@@ -208,3 +208,41 @@ fn script_can_read_any_data_that_is_part_of_the_test() {
         assert_refused(run(rows), message);
     }
 }
+
+#[test]
+fn only_one_split_of_a_folder_is_read_and_no_hidden_table() {
+    let files = [
+        ("t/train-0.csv", "x,y\n1,a\n"),
+        ("t/test-0.csv", "x,y\n2,a\n"),
+        ("t/test-1.csv", "x,y\n3,a\n"),
+        ("t/.old/test-1.csv", "x,y\n4,a\n"),
+    ];
+    let outcome =
+        |keys: &str| Project::new(&files, &format!("from: t, id: x, label: y{keys}")).predict("1");
+    assert_refused(outcome(""), "`t` has several splits");
+    assert_eq!(outcome(", where: { split: test }").expect("succeeds").column("id"), ["2", "3"]);
+}
+
+#[test]
+fn unread_table_among_others_is_refused_but_a_sidecar_is_not() {
+    let outcome = |name| {
+        Project::new(&[("t/a.csv", "x,y\n1,a\n"), (name, "text")], "from: t, id: x, label: y")
+            .predict("1")
+    };
+    assert_refused(outcome("t/b.csv.bz2"), "over 1% of the test would be left out `t/b.csv.bz2`");
+    assert_eq!(outcome("t/classes.txt").expect("succeeds").notes.len(), 1);
+}
+
+#[test]
+fn minus_one_is_no_label_only_in_a_class_label() {
+    for (name, bytes) in [
+        ("t.parquet", &include_bytes!("../files/class-label.parquet")[..]),
+        ("t.arrow", &include_bytes!("../files/class-label.arrow")[..]),
+    ] {
+        for (label, expected) in [("label", &["1"][..]), ("sign", &["-1", "1"][..])] {
+            let mut project = Project::new(&[], &format!("from: {name}, id: x, label: {label}"));
+            project.write(name, bytes);
+            assert_eq!(project.predict("1").expect(name).column("y_true"), expected);
+        }
+    }
+}

@@ -1,4 +1,6 @@
-"""Writes media.parquet as Hugging Face's `datasets` embeds images and audio. Needs pyarrow."""
+"""Writes images, audio and a `ClassLabel` as Hugging Face's `datasets` does. Needs pyarrow."""
+
+import json
 
 import pyarrow as pa
 import pyarrow.parquet as pq
@@ -12,3 +14,9 @@ COLUMNS = {
     "label": [0, 1],
 }
 pq.write_table(pa.table(COLUMNS), "media.parquet")
+
+FEATURES = {"label": {"names": ["no", "yes"], "_type": "ClassLabel"}, "sign": {"dtype": "int64", "_type": "Value"}}
+LABELS = pa.table({"x": [1, 2], "label": [-1, 1], "sign": [-1, 1]}, metadata={"huggingface": json.dumps({"info": {"features": FEATURES}})})
+pq.write_table(LABELS, "class-label.parquet")
+with pa.ipc.new_stream("class-label.arrow", LABELS.schema) as stream:
+    stream.write_table(LABELS)

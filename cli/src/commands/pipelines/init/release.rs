@@ -111,6 +111,8 @@ pub(super) async fn options(
     let text = Dialogue::on_terminal()
         .value(args.test_data.as_deref(), question, None, |it| Ok(it.to_owned()))?;
     let source = TestSource::open(env, root, observation, &text).await?;
+    let mut dialogue = Dialogue { is_silent: !is_interactive, ..Dialogue::on_terminal() };
+    let source = select_test(args, source, &mut dialogue)?;
     if !is_interactive {
         args.require_all(Some(&source))?;
     }
@@ -119,13 +121,36 @@ pub(super) async fn options(
     options.test_data = Some(TestData::at(&source.from));
     runyard_init::check_release_options(&observation.run, &options).map_err(usage_error)?;
 
-    let mut dialogue = Dialogue { is_silent: !is_interactive, ..Dialogue::on_terminal() };
     let (test_data, scoring) = judge(args, &source, root, &mut dialogue)?;
     if let Some(text) = &args.holdout_data {
         let holdout = TestSource::open(env, root, observation, text).await?;
+        let holdout = select_test(args, holdout, &mut dialogue)?;
         options.holdout_data = Some(holdout_data(args, (&test_data, &scoring), &holdout, root)?);
     }
     Ok(ReleaseOptions { test_data: Some(test_data), scoring, ..options })
+}
+
+/// Narrows a folder with several splits to its test. Asks for it, unless it is plain.
+fn select_test(
+    args: &ReleaseArgs,
+    source: TestSource,
+    dialogue: &mut Dialogue<impl BufRead, impl Write>,
+) -> Result<TestSource> {
+    if args.read_by_script {
+        return Ok(source);
+    }
+    source.select_test((args.label.as_deref(), &args.filter), &mut |from, parts| {
+        let problem = escape_controls(&format!("`{from}` has several splits"));
+        let list = escape_controls(&runyard_examples::column_list(parts));
+        let refusal =
+            || CliError::usage(problem.clone()).help(format!("name the test in it: {list}"));
+        if dialogue.is_silent {
+            return Err(refusal());
+        }
+        dialogue.value(None, &format!("{problem}: {list}\nWhich one is the test?"), None, |text| {
+            parts.contains(&text).then(|| text.to_owned()).ok_or_else(refusal)
+        })
+    })
 }
 
 /// Reads the holdout's examples with the flags and answers that settled the `first` test.
@@ -305,9 +330,9 @@ fn folder_labels(
         None,
         |text| {
             let folder = Some(text).filter(|text| *text != NO_LABEL);
-            let layout = ExampleLayout::Files {
-                label_folder: folder.map(|it| source.label_folder(it)).transpose()?,
-            };
+            let folder = folder.map(|it| source.label_folder(it)).transpose()?;
+            let layout =
+                ExampleLayout::Files { label_folder: folder.map(|it| source.selected_part(it)) };
             Ok((layout.clone(), source.labels(&layout)?))
         },
     )

@@ -1,6 +1,7 @@
 //! Finds the data of `--test-data`, and reads it as the evaluation will.
 
 mod file_columns;
+mod selection;
 mod source;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,7 +9,7 @@ use std::path::Path;
 
 use runyard_blobs::files::{ScanLimits, scan_code};
 use runyard_errors::{CliError, Result};
-use runyard_examples::{Example, ExampleReader, ExamplesError, Value};
+use runyard_examples::{Example, ExampleReader, ExamplesError, SPLIT_COLUMN, Value};
 use runyard_init::{LabelCounts, TestData};
 use runyard_output::{count, escape_controls};
 use runyard_pipeline::{ExampleColumns, ExampleId, ExampleLayout, Examples};
@@ -96,7 +97,7 @@ impl TestSource {
     /// Returns whether each example is a row, and not a file. Text tables in subfolders may be the
     /// examples of classes, unless the user names a column.
     pub(super) fn is_table(&self, label: Option<&str>) -> Result<bool> {
-        let Some(files) = self.listing()? else { return Ok(true) };
+        let Some(files) = self.listing()?.filter(|_| self.split.is_none()) else { return Ok(true) };
         let formats: Option<Vec<_>> = files.iter().map(|it| TableFormat::of_path(it)).collect();
         let Some(formats) = formats.filter(|it| !it.is_empty()) else { return Ok(false) };
 
@@ -111,8 +112,13 @@ impl TestSource {
         Ok(self.listing()?.is_some_and(|files| files.iter().any(|file| file.contains('/'))))
     }
 
+    fn split_filter(&self) -> BTreeMap<String, String> {
+        self.split.iter().map(|split| (SPLIT_COLUMN.to_owned(), split.clone())).collect()
+    }
+
     pub(super) fn survey(&self) -> Result<TableSurvey> {
-        let (id, files, filter) = (ExampleId::Hash(Vec::new()), BTreeMap::new(), BTreeMap::new());
+        let (id, files, filter) =
+            (ExampleId::Hash(Vec::new()), BTreeMap::new(), self.split_filter());
         let layout =
             ExampleLayout::Rows(ExampleColumns { id, label: None, cluster: None, files, filter });
         let mut survey = TableSurvey { columns: Vec::new(), samples: BTreeMap::new() };
@@ -139,9 +145,10 @@ impl TestSource {
     ) -> Result<ExampleLayout> {
         let files = file_columns::find(self, &survey.samples, choices.files)?;
         let filter = choices.filter.iter().map(|flag| assignment("--where", flag, "split=test"));
-        let filter: BTreeMap<String, String> = filter
+        let mut filter: BTreeMap<String, String> = filter
             .map(|pair| pair.map(|(column, value)| (column.into(), value.into())))
             .collect::<Result<_>>()?;
+        filter.extend(self.split_filter());
         let layout = |id| {
             let [label, cluster] = [choices.label, choices.cluster].map(|it| it.map(str::to_owned));
             ExampleLayout::Rows(ExampleColumns {
@@ -250,6 +257,7 @@ impl TestSource {
                 named_files.entry(column.to_owned()).or_default().insert(path.to_owned());
             }
         })?;
+        notes.extend(self.selection_note());
         if example_count > 0 {
             notes.insert(0, format!("the test has {}", count(example_count, "example")));
         }

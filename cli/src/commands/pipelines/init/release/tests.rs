@@ -25,7 +25,8 @@ fn answered(
     };
     let mut dialogue =
         Dialogue { keyboard: typed.as_bytes(), terminal: Vec::new(), is_silent: typed.is_empty() };
-    let outcome = judge(&args, &TestSource::local(dir.path(), from), dir.path(), &mut dialogue);
+    let outcome = select_test(&args, TestSource::local(dir.path(), from), &mut dialogue)
+        .and_then(|source| judge(&args, &source, dir.path(), &mut dialogue));
     (outcome, String::from_utf8_lossy(&dialogue.terminal).into_owned())
 }
 
@@ -223,4 +224,41 @@ fn id_column_is_offered_in_place_of_a_hash() {
     assert!(notes(TABLE.1, None).contains("`--id COLUMN`"));
     assert!(notes(with_ids, None).contains("from the column `Customer ID`"));
     assert!(!notes(with_ids, Some("Customer ID")).contains("--id"));
+}
+
+#[test]
+fn plain_test_of_a_folder_with_several_splits_is_named() {
+    let args = flags(Some("left"), "accuracy");
+    let of_tables = |names: &[&str]| {
+        let files = Vec::from_iter(names.iter().map(|name| (*name, TABLE.1)));
+        described(&files, "d", &args).expect("fits")
+    };
+    assert_eq!(of_tables(&["d/train.csv", "d/dev.csv", "d/test.csv"]).examples.from, "d/test.csv");
+    assert_eq!(of_tables(&["d/train/0.csv", "d/val/0.csv"]).examples.from, "d/val");
+    let sharded = of_tables(&["d/train-0.csv", "d/test-0.csv", "d/test-1.csv"]);
+    assert_eq!(columns(&sharded).filter["split"], "test");
+    assert_eq!(sharded.notes[0], "the test has 4 examples");
+
+    let files = ["i/train/1.jpg", "i/val/2.jpg", "m/train/1.png", "m/val/2.png"].map(|it| (it, ""));
+    let args = ReleaseArgs { goal: Some("max".into()), ..flags(Some("DIR/m"), "dice") };
+    assert_eq!(described(&files, "i", &args).expect("fits").paths, ["i/val", "m/val"]);
+}
+
+#[test]
+fn unclear_split_is_asked_for() {
+    let files = ["d/train.csv", "d/test_a.csv", "d/test_b.csv"].map(|name| (name, TABLE.1));
+    let args = flags(Some("left"), "accuracy");
+    assert!(described(&files, "d", &args).expect_err("two fit").contains("test_b.csv"));
+
+    let (outcome, _) = answered(&files, "d", &args, "train.csv\ntest_b.csv\n");
+    assert_eq!(outcome.expect("is complete").0.examples.from, "d/test_b.csv");
+}
+
+#[test]
+fn metadata_file_is_the_table_of_its_folder() {
+    let table = ("d/metadata.csv", "file_name,pet\ncam0/1.jpg,cat\ncam1/2.jpg,dog\n");
+    let (files, args) =
+        ([table, ("d/cam0/1.jpg", ""), ("d/cam1/2.jpg", "")], flags(Some("pet"), "accuracy"));
+    let data = described(&files, "d", &args).expect("fits");
+    assert_eq!((&*data.examples.from, &*columns(&data).files["file_name"]), (table.0, "d"));
 }

@@ -23,6 +23,10 @@ pub(in super::super) struct TestSource {
     pub(super) dataset: Option<String>,
     /// The folders that stand for that directory. The last is the pipeline's, or else the only one.
     pub(super) roots: Vec<PathBuf>,
+    /// The end of `from` that the user has not named, such as `/test`.
+    pub(super) part: String,
+    /// The split that `where` selects by the files' names.
+    pub(super) split: Option<String>,
     _downloads: Option<TempDir>,
 }
 
@@ -56,12 +60,26 @@ impl TestSource {
             return Err(CliError::not_found(escape_controls(&problem))
                 .help("check the path; if the command writes it, start from a run without --out"));
         }
-        Ok(Self { from, dataset, roots, _downloads: Some(downloads) })
+        Ok(Self {
+            from,
+            dataset,
+            roots,
+            part: String::new(),
+            split: None,
+            _downloads: Some(downloads),
+        })
     }
 
     #[cfg(test)]
     pub(in super::super) fn local(root: &Path, from: &str) -> Self {
-        Self { from: from.into(), dataset: None, roots: vec![root.into()], _downloads: None }
+        Self {
+            from: from.into(),
+            dataset: None,
+            roots: vec![root.into()],
+            part: String::new(),
+            split: None,
+            _downloads: None,
+        }
     }
 
     /// Returns the path in the working directory of a `--test-file`.
