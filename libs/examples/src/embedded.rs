@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use runyard_tables::{file_extension, media_extension};
+use runyard_tables::{Json, file_extension, media_extension};
 use runyard_types::Digest;
-use serde_json::Value as Json;
+use serde_json::json;
 
 use crate::error::ExamplesError;
 use crate::example::Value;
@@ -13,13 +13,12 @@ use crate::reader::ExampleReader;
 /// Returns the value of a list or a struct. Each `{ bytes, path }` in it, as Hugging Face's `datasets`
 /// writes them, becomes a path.
 pub(crate) fn nested(reader: &ExampleReader<'_>, text: &str) -> Result<Value, ExamplesError> {
-    let parsed = if text.contains("\"bytes\":") { serde_json::from_str(text).ok() } else { None };
-    let Some(mut json) = parsed else { return Ok(Value::Json(text.to_owned())) };
-    if let Some(value) = media_value(reader, &json)? {
-        return Ok(value);
+    let parsed = if text.contains("\"bytes\":") { Json::parse(text) } else { None };
+    let Some(json) = parsed else { return Ok(Value::Json(text.to_owned())) };
+    match media_value(reader, json)? {
+        Some(value) => Ok(value),
+        None => with_paths(reader, json).map(Value::Json),
     }
-    replace_media(reader, &mut json)?;
-    Ok(Value::Json(json.to_string()))
 }
 
 /// Returns the value of a binary cell: a file if it has a known format, and otherwise its text.
@@ -31,29 +30,41 @@ pub(crate) fn binary(reader: &ExampleReader<'_>, text: &str) -> Result<Value, Ex
     }
 }
 
-fn replace_media(reader: &ExampleReader<'_>, json: &mut Json) -> Result<(), ExamplesError> {
+/// Returns the text of `json` with paths in place of its media. Keys keep their order.
+fn with_paths(reader: &ExampleReader<'_>, json: Json<'_>) -> Result<String, ExamplesError> {
     if let Some(Value::File(path) | Value::Text(path)) = media_value(reader, json)? {
-        *json = path.into();
+        return Ok(json!(path).to_string());
     }
-    match json {
-        Json::Array(items) => items.iter_mut().try_for_each(|it| replace_media(reader, it)),
-        Json::Object(map) => map.values_mut().try_for_each(|it| replace_media(reader, it)),
-        _ => Ok(()),
-    }
+    let items = json.items().map(|item| with_paths(reader, item)).collect::<Result<Vec<_>, _>>()?;
+    Ok(if json.is_object() {
+        let entries: Vec<String> = items.chunks(2).map(|entry| entry.join(":")).collect();
+        format!("{{{}}}", entries.join(","))
+    } else if json.is_list() {
+        format!("[{}]", items.join(","))
+    } else {
+        json.text().to_owned()
+    })
 }
 
 /// Returns `None` unless `json` has exactly `bytes` and `path`.
-fn media_value(reader: &ExampleReader<'_>, json: &Json) -> Result<Option<Value>, ExamplesError> {
-    let Some(map) = json.as_object().filter(|map| map.len() == 2) else { return Ok(None) };
-    match (map.get("bytes"), map.get("path")) {
-        (Some(Json::String(text)), Some(path)) => {
-            let path = path.as_str().unwrap_or_default();
-            let named = Path::new(path).extension().and_then(|it| it.to_str());
+fn media_value(reader: &ExampleReader<'_>, json: Json<'_>) -> Result<Option<Value>, ExamplesError> {
+    let mut entries: Vec<_> = json.entries().take(3).collect();
+    entries.sort_by(|a, b| a.0.cmp(&b.0));
+    let [(first, bytes), (second, path)] = &entries[..] else { return Ok(None) };
+    let string =
+        |value: &Json<'_>| value.text().starts_with('"').then(|| value.string().into_owned());
+    match (&**first, string(bytes), &**second, string(path)) {
+        ("bytes", Some(text), "path", path) => {
+            let path = path.unwrap_or_default();
+            let named = Path::new(&path).extension().and_then(|it| it.to_str());
             let named = named.filter(|it| it.len() < 10 && it.chars().all(char::is_alphanumeric));
-            let bytes = decode(text);
-            store(reader, &bytes, file_extension(&bytes, path).or(named).unwrap_or("bin")).map(Some)
+            let bytes = decode(&text);
+            store(reader, &bytes, file_extension(&bytes, &path).or(named).unwrap_or("bin"))
+                .map(Some)
         }
-        (Some(Json::Null), Some(Json::String(path))) => Ok(Some(Value::Text(path.clone()))),
+        ("bytes", None, "path", Some(path)) if bytes.text() == "null" => {
+            Ok(Some(Value::Text(path)))
+        }
         _ => Ok(None),
     }
 }

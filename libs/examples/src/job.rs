@@ -20,7 +20,7 @@ pub const EXAMPLES_VARIABLE: &str = "RUNYARD_EXAMPLES";
 
 /// Increment this when the same data gives other examples, also through a change to `runyard-tables`.
 /// Such a stage must then also need an agent of that release.
-const READER_VERSION: u32 = 1;
+const READER_VERSION: u32 = 2;
 const RUNNER: [(&str, &str); 4] = [
     ("__main__.py", include_str!("../python/__main__.py")),
     ("runyard_examples.py", include_str!("../python/runyard_examples.py")),

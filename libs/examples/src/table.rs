@@ -1,12 +1,15 @@
 //! Reads a table, or a folder of tables, with one row for each example.
 
+pub(crate) mod chat;
 pub(crate) mod rows;
 
 use std::collections::{BTreeMap, HashMap};
 
 use runyard_checks::{DataFile, list_data_files};
 use runyard_pipeline::{ExampleColumns, ExampleId};
-use runyard_tables::{CellKind, Splits, is_hidden_or_auxiliary, quote_cell, split_of_name};
+use runyard_tables::{
+    CellBuffer, CellKind, Json, Splits, is_hidden_or_auxiliary, quote_cell, split_of_name,
+};
 
 use self::rows::{RawCell, read_rows};
 use crate::error::ExamplesError;
@@ -197,7 +200,10 @@ impl Table<'_> {
             return Err(ExamplesError::new(format!("`{metric}` needs labels"), remedy));
         }
 
-        let is_absent = |name: &&String| !self.facts.contains_key(*name);
+        let is_absent = |name: &&String| {
+            let chat = name.strip_suffix(chat::LAST_MESSAGE);
+            !self.facts.contains_key(*name) && chat.is_none_or(|it| !self.facts.contains_key(it))
+        };
         let (id_column, hashed) = match id {
             ExampleId::Column(name) => (Some(name), &[][..]),
             ExampleId::Hash(names) => (None, &names[..]),
@@ -219,6 +225,8 @@ impl Table<'_> {
     }
 
     fn example(&mut self, source: String, cells: &[RawCell]) -> Result<Example, ExamplesError> {
+        let split = chat::split_label(cells, self.settings.label.as_deref())?;
+        let cells: &[RawCell] = &split;
         let mut values = Vec::with_capacity(cells.len());
         for cell in cells {
             values.push((cell.column.clone(), self.value(cell)?));
@@ -229,6 +237,10 @@ impl Table<'_> {
             match &values[index].1 {
                 Value::Missing => None,
                 Value::File(_) if !self.settings.files.contains_key(column) => None,
+                // With sorted keys, a label or an ID does not depend on their order.
+                Value::Json(text) if cells[index].kind == CellKind::Nested => {
+                    Some(Json::parse(text)?.cell(&mut CellBuffer::default()).text.to_owned())
+                }
                 Value::Json(text) if !cells[index].is_untyped() => Some(text.clone()),
                 Value::Text(text) => Some(text.trim().to_owned()),
                 Value::File(_) | Value::Json(_) => Some(cells[index].text.trim().to_owned()),

@@ -127,7 +127,7 @@ fn read_rows(
         arrays.extend(output.wants(column).then_some((column, field, array)));
     }
 
-    let mut writer = CellWriter::new(dictionaries);
+    let mut writer = CellWriter::new(dictionaries, output.sink.keeps_key_order());
     let mut buffer = String::new();
     for row in 0..rows {
         output.start_row(None)?;

@@ -15,7 +15,7 @@ pub enum CellKind {
     Unquoted,
     /// A CSV cell in quotes, or the value of a partition.
     Quoted,
-    /// A list or an object. The text is its compact JSON, with sorted keys.
+    /// A list or an object. The text is its compact JSON, by default with sorted keys.
     Nested,
 }
 

@@ -66,7 +66,7 @@ fn read_text(
         purpose: input.purpose(),
         name,
         entries: Vec::new(),
-        rows: RowWriter::default(),
+        rows: RowWriter::new(output),
         ends_inside_value,
     };
 

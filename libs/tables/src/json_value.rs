@@ -8,6 +8,7 @@ use std::fmt::Write;
 use scan::{EntrySpan, end_of_container, end_of_value, end_of_value_with_entries, skip_space};
 
 use crate::cell::{Cell, CellKind};
+use crate::sink::RowSink;
 
 /// The number of values for which a row has room at first.
 const ROW_CAPACITY: usize = 32;
@@ -32,6 +33,13 @@ pub struct CellBuffer {
     inner_string: String,
     /// The entries of the objects that are being written, from the outermost.
     entries: Vec<EntrySpan>,
+    keeps_key_order: bool,
+}
+
+impl CellBuffer {
+    pub(crate) fn for_sink(sink: &dyn RowSink) -> Self {
+        Self { keeps_key_order: sink.keeps_key_order(), ..Self::default() }
+    }
 }
 
 impl<'a> Json<'a> {
@@ -176,7 +184,7 @@ impl<'a> Json<'a> {
         }
     }
 
-    /// Writes the value without space and with sorted keys, so that equal values have equal texts.
+    /// Writes the value without space, and by default with sorted keys, so that equal values have equal texts.
     fn write_compact(self, buffer: &mut CellBuffer) {
         if self.is_list() {
             buffer.text.push('[');
@@ -189,7 +197,9 @@ impl<'a> Json<'a> {
             let first = buffer.entries.len();
             let depth = 0;
             let _ = end_of_value_with_entries(self.0.as_bytes(), depth, &mut buffer.entries);
-            buffer.entries[first..].sort_by_key(|(key, _)| Self(&self.0[key.clone()]).string());
+            if !buffer.keeps_key_order {
+                buffer.entries[first..].sort_by_key(|(key, _)| Self(&self.0[key.clone()]).string());
+            }
 
             buffer.text.push('{');
             for index in first..buffer.entries.len() {

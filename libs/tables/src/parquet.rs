@@ -89,7 +89,7 @@ fn add_columns(
     let mut first_leaf = 0;
     let features = Features::parse(metadata_entry(metadata, features::METADATA_KEY));
     for node in metadata.file_metadata().schema().get_fields() {
-        let field = Field::new(node).ok_or_else(|| {
+        let field = Field::new(node, output.sink.keeps_key_order()).ok_or_else(|| {
             let (name, limit) = (shorten(node.name()), field::DEPTH_MAX);
             TableError::in_file(format!(
                 "`{name}` has more than {limit} levels of nesting; leave it out"

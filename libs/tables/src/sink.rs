@@ -17,6 +17,12 @@ pub trait RowSink {
     /// Receives at most one cell for each row and column. A key that a JSON row lacks gives none.
     fn cell(&mut self, column: usize, cell: Cell<'_>) -> Result<(), Stop>;
 
+    /// Returns whether the keys of nested objects keep the file's order. Otherwise they are sorted, so
+    /// that equal values have equal texts.
+    fn keeps_key_order(&self) -> bool {
+        false
+    }
+
     /// Returns whether Parquet's numbers are first offered to [`Self::take_number`].
     fn takes_numbers(&self) -> bool {
         false

@@ -9,6 +9,7 @@ use runyard_tables::{
 use crate::error::ExamplesError;
 
 /// A cell of a named column.
+#[derive(Clone)]
 pub(crate) struct RawCell {
     pub(crate) column: String,
     pub(crate) kind: CellKind,
@@ -115,6 +116,10 @@ impl RowSink for Collector<'_, '_> {
             return Ok(());
         }
         (self.visit)(self.position, &self.cells).map_err(|error| self.stop(error))
+    }
+
+    fn keeps_key_order(&self) -> bool {
+        true
     }
 
     fn role(&self, name: &str) -> ColumnRole {

@@ -2,6 +2,7 @@
 
 mod asking;
 mod folders;
+mod nested;
 mod scoring;
 mod tables;
 

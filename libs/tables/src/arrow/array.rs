@@ -89,14 +89,15 @@ impl Dictionaries {
 
 pub(super) struct CellWriter<'a> {
     dictionaries: &'a Dictionaries,
+    keeps_key_order: bool,
     text: String,
     /// A value inside a list or a struct, before it is written as JSON.
     item: String,
 }
 
 impl<'a> CellWriter<'a> {
-    pub(super) fn new(dictionaries: &'a Dictionaries) -> Self {
-        Self { dictionaries, text: String::new(), item: String::new() }
+    pub(super) fn new(dictionaries: &'a Dictionaries, keeps_key_order: bool) -> Self {
+        Self { dictionaries, keeps_key_order, text: String::new(), item: String::new() }
     }
 
     /// Returns `None` if the buffers contradict each other, or if the text exceeds
@@ -188,8 +189,9 @@ impl<'a> CellWriter<'a> {
         row: usize,
     ) -> Option<CellKind> {
         self.text.push('{');
-        for (position, child) in order.iter().enumerate() {
-            let (field, array) = (field.children.get(*child)?, array.children.get(*child)?);
+        for (position, sorted) in order.iter().enumerate() {
+            let child = if self.keeps_key_order { position } else { *sorted };
+            let (field, array) = (field.children.get(child)?, array.children.get(child)?);
             self.text.push_str(if position == 0 { "" } else { "," });
             write_cell(&mut self.text, Cell::new(CellKind::Text, &field.name));
             self.text.push(':');

@@ -7,7 +7,7 @@ use crate::output::Output;
 use crate::sink::Column;
 use crate::text::Text;
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct RowWriter {
     /// The key under which pandas has written its unnamed index.
     pub(super) index_key: Option<&'static str>,
@@ -16,6 +16,10 @@ pub(super) struct RowWriter {
 }
 
 impl RowWriter {
+    pub(super) fn new(output: &Output<'_>) -> Self {
+        Self { index_key: None, key: String::new(), buffer: CellBuffer::for_sink(&*output.sink) }
+    }
+
     /// Adds an object's entries to the current row, and ends it. `entries` are positions in `text`.
     pub(super) fn finish_row(
         &mut self,
@@ -44,7 +48,7 @@ impl RowWriter {
             if !output.has_cell(column) {
                 output.cell(column, cell)?;
             } else if first_value(text, entries, name)
-                .is_none_or(|first| first.cell(&mut CellBuffer::default()) != cell)
+                .is_none_or(|first| first.cell(&mut CellBuffer::for_sink(&*output.sink)) != cell)
             {
                 return Err(TableError::in_file(format!(
                     "row {} has the key `{}` twice, with different values; write each key once",

@@ -33,7 +33,7 @@ enum Shape {
     Primitive,
     /// One of the two groups that Parquet puts around a list's items.
     Wrapper(Box<Field>),
-    /// The fields, sorted by name.
+    /// The fields, in the order in which they are written.
     Struct(Vec<Field>),
 }
 
@@ -45,12 +45,13 @@ struct SchemaPosition {
     definition: i16,
     repetition: i16,
     is_in_list: bool,
+    keeps_key_order: bool,
 }
 
 impl Field {
     /// Describes a top-level field. Returns `None` if it is nested too deeply.
-    pub(super) fn new(node: &Type) -> Option<Self> {
-        Self::at_position(node, SchemaPosition::default())
+    pub(super) fn new(node: &Type, keeps_key_order: bool) -> Option<Self> {
+        Self::at_position(node, SchemaPosition { keeps_key_order, ..SchemaPosition::default() })
     }
 
     fn at_position(node: &Type, mut position: SchemaPosition) -> Option<Self> {
@@ -80,7 +81,9 @@ impl Field {
                 fields.push(field);
             }
             fields.retain(|field| !field.leaves.is_empty());
-            fields.sort_by(|a, b| a.name.cmp(&b.name));
+            if !position.keeps_key_order {
+                fields.sort_by(|a, b| a.name.cmp(&b.name));
+            }
 
             if is_wrapper && fields.len() == 1 {
                 Shape::Wrapper(Box::new(fields.remove(0)))

@@ -9,7 +9,9 @@ use std::path::Path;
 
 use runyard_blobs::files::{ScanLimits, scan_code};
 use runyard_errors::{CliError, Result};
-use runyard_examples::{Example, ExampleReader, ExamplesError, SPLIT_COLUMN, Value};
+use runyard_examples::{
+    Example, ExampleReader, ExamplesError, LAST_MESSAGE, SPLIT_COLUMN, Value, ends_with_answer,
+};
 use runyard_init::{LabelCounts, TestData};
 use runyard_output::{count, escape_controls};
 use runyard_pipeline::{ExampleColumns, ExampleId, ExampleLayout, Examples};
@@ -25,6 +27,8 @@ pub(super) struct TableSurvey {
     columns: Vec<String>,
     /// The first texts of each column.
     samples: BTreeMap<String, Vec<String>>,
+    /// The columns whose first value is a chat with its answer.
+    chats: BTreeSet<String>,
 }
 
 impl TableSurvey {
@@ -121,11 +125,15 @@ impl TestSource {
             (ExampleId::Hash(Vec::new()), BTreeMap::new(), self.split_filter());
         let layout =
             ExampleLayout::Rows(ExampleColumns { id, label: None, cluster: None, files, filter });
-        let mut survey = TableSurvey { columns: Vec::new(), samples: BTreeMap::new() };
+        let mut survey =
+            TableSurvey { columns: Vec::new(), samples: BTreeMap::new(), chats: BTreeSet::new() };
         self.read(&layout, None, |example| {
             for (name, value) in example.values {
                 if !survey.samples.contains_key(&name) {
                     survey.columns.push(name.clone());
+                    if matches!(&value, Value::Json(text) if ends_with_answer(text)) {
+                        survey.chats.insert(name.clone());
+                    }
                 }
                 let samples = survey.samples.entry(name).or_default();
                 if let (Value::Text(text), ..SAMPLED_VALUES) = (value, samples.len()) {
@@ -143,6 +151,10 @@ impl TestSource {
         survey: &TableSurvey,
         choices: &ColumnChoices<'_>,
     ) -> Result<ExampleLayout> {
+        let chat = choices.label.filter(|name| survey.chats.contains(*name));
+        let answer = chat.map(|name| format!("{name}{LAST_MESSAGE}"));
+        let choices =
+            &ColumnChoices { label: answer.as_deref().or(choices.label), ..choices.clone() };
         let files = file_columns::find(self, &survey.samples, choices.files)?;
         let filter = choices.filter.iter().map(|flag| assignment("--where", flag, "split=test"));
         let mut filter: BTreeMap<String, String> = filter
