@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 /// Maximum number of a stage's tasks whose values a run lists one by one. Of a larger matrix, it
 /// lists each metric's lowest and highest value, which decide any inequality and any order.
-const TASKS_LISTED_MAX: usize = 8;
+pub const TASKS_LISTED_MAX: usize = 8;
 /// Maximum number of metric names of a run.
 const METRIC_NAMES_MAX: usize = 2_000;
 
@@ -158,8 +158,9 @@ pub struct RunValues {
 }
 
 impl RunValues {
-    /// Returns the parameters of `stages`, and no metrics.
-    pub fn params_of(run: Option<&Run>, stages: &[Vec<NamedTask<'_>>]) -> Self {
+    /// Returns the parameters of `stages`, with those that up to `tasks_max` tasks of each logged, and
+    /// no metrics.
+    pub fn params_of(run: Option<&Run>, stages: &[Vec<NamedTask<'_>>], tasks_max: usize) -> Self {
         let mut values = Self::default();
         let sole_tasks = || stages.iter().filter(|tasks| tasks.len() == 1).flatten();
         for (name, value) in run.into_iter().flat_map(|run| &run.params) {
@@ -175,7 +176,7 @@ impl RunValues {
             }
         }
 
-        for named_task in stages.iter().flat_map(|tasks| tasks.iter().take(TASKS_LISTED_MAX)) {
+        for named_task in stages.iter().flat_map(|tasks| tasks.iter().take(tasks_max)) {
             for (name, value) in &named_task.task.result.logged_params {
                 if named_task.task.param_values.get(name).is_none() {
                     values.params.insert(&named_task.name, name, value.clone());
@@ -200,7 +201,7 @@ impl RunValues {
         last_values: impl Fn(&'a Task) -> Cow<'a, BTreeMap<String, f64>>,
     ) -> Self {
         let stages = representative_tasks(run, tasks);
-        let mut values = Self::params_of(Some(run), &stages);
+        let mut values = Self::params_of(Some(run), &stages, TASKS_LISTED_MAX);
         // A shell is no experiment, although the stages that it restores have metrics.
         if run.policy.shell.is_some() {
             return values;

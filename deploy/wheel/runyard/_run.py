@@ -142,7 +142,7 @@ class Run:
 
     def metrics(self, *names: str, stage: str | None = None) -> list[MetricPoint]:
         """Returns the points of all metrics, or of the named ones, as rows for `pandas.DataFrame`. Warns if any are missing."""
-        found = self._command.json("metrics", "--", self._target(stage), *names)
+        found = self._command.json("metrics", "--points=1000000", "--", self._target(stage), *names)
         warn(*found["notes"])
         return [
             # JSON has NaN and the infinities as strings.

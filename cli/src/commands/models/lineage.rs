@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Write as _;
 
 use runyard_client::CommandContext;
-use runyard_errors::{ExitOutcome, Result};
+use runyard_errors::{CliError, ExitOutcome, Result};
 use runyard_output::{Cell, Column, Printable, RenderOptions, Table, escape_controls, json_of};
 use runyard_proto::v1::{self, LineageNode};
 use runyard_types::states::{RemovalState, VersionStatus};
@@ -44,6 +44,10 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     });
     let view = LineageView { graph: traced.await?, request };
 
+    if view.graph.truncated && env.printer.default_limit(1).is_none() {
+        let help = "ask about a version at the edge of the tree that `-o table` shows";
+        return Err(CliError::failed("the whole lineage does not fit in one response").help(help));
+    }
     env.printer.show(&view)?;
     if view.graph.truncated {
         env.printer.warn("the most distant versions are left out; ask again from one at the edge");

@@ -27,8 +27,7 @@ pub(crate) struct Args {
     /// Show only this metric, such as `val/loss` or `train:loss`; may be repeated
     #[arg(short, long = "metric", value_name = "NAME")]
     metrics: Vec<String>,
-    /// Maximum number of points per curve; downsampling keeps spikes [default: 500 in a chart; JSON and
-    /// YAML have up to 250,000 points, divided equally among the curves]
+    /// Maximum number of points per curve; downsampling keeps spikes [default: 500 in a chart, otherwise all]
     #[arg(long, value_name = "N")]
     points: Option<u32>,
     /// Leave out the charts, and in JSON and YAML the curves' points; each metric keeps its last,
@@ -50,18 +49,20 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         targets.push(if is_mlflow_id { name } else { client.resolve_target(&name).await?.key() });
     }
 
+    let default_points = printer.default_limit(500);
     let request = v1::CompareRunsRequest {
         project: client.project.clone(),
         targets,
         names: args.metrics.clone(),
-        points_max: args.points.or(printer.default_limit(500)).unwrap_or(u32::MAX),
+        points_max: args.points.or(default_points).unwrap_or(0),
+        whole: default_points.is_none(),
         summary_only: args.no_curves
             || (printer.is_machine_readable() && !printer.is_structured_format()),
         changes: true,
         diffs: args.diff,
         ..v1::CompareRunsRequest::default()
     };
-    let read = client.read(|client| {
+    let read = client.read_slow(|client| {
         let (mut experiments, request) = (client.experiments(), request.clone());
         async move { experiments.compare_runs(request).await }
     });

@@ -28,8 +28,7 @@ pub(crate) struct Args {
     /// once the work has finished
     #[arg(long)]
     gpu: bool,
-    /// Maximum number of points per series; downsampling keeps spikes. JSON and CSV have up to
-    /// 1,000,000 points, divided equally among the tasks and their metrics
+    /// Maximum number of points per series; downsampling keeps spikes [default: 400 in a table, otherwise all]
     #[arg(long, value_name = "N")]
     points: Option<u32>,
     /// Refresh every two seconds
@@ -45,8 +44,8 @@ enum MetricsCommand {
 
 /// Number of points requested for a sparkline.
 const POINTS_TABLE: u32 = 400;
-/// Number of points requested when the whole series is wanted.
-const POINTS_ALL: u32 = 1_000_000;
+/// Asks for whole series, or an error.
+const POINTS_ALL: u32 = u32::MAX;
 
 /// Runs `runyard metrics`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
@@ -58,11 +57,9 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         (Some(MetricsCommand::Diff(args)), _) => return diff::run(args, &client, env).await,
         (None, target) => client.resolve_target(target.as_deref().unwrap_or_default()).await?.key(),
     };
-    let points = args.points.unwrap_or(if env.printer.is_machine_readable() {
-        POINTS_ALL
-    } else {
-        POINTS_TABLE
-    });
+    let csv = env.printer.format == Some(OutputFormat::Csv);
+    let prints_points = env.printer.is_structured_format() || (csv && !args.gpu);
+    let points = args.points.unwrap_or(if prints_points { POINTS_ALL } else { POINTS_TABLE });
 
     loop {
         let response = fetch_metrics(&client, &target, &args.names, points).await?;
@@ -84,7 +81,6 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             // Move the cursor to the top left and clear the screen.
             env.printer.write_stdout(b"\x1b[H\x1b[J")?;
         }
-        let csv = env.printer.format == Some(OutputFormat::Csv);
         if args.gpu {
             env.printer.show(&DeviceMetricsView { response, csv })?;
         } else {

@@ -25,6 +25,7 @@ const VALUE_BYTES_MAX: usize = 300;
 pub(super) fn run_changes(
     targets: &[Option<CurveTarget>],
     wants_diffs: bool,
+    is_whole: bool,
 ) -> Vec<Option<RunChanges>> {
     let mut seen_runs = BTreeSet::new();
     let mut sides: Vec<Option<RunSide<'_>>> = Vec::new();
@@ -42,7 +43,8 @@ pub(super) fn run_changes(
         base,
         base_code: None,
         snapshots_read: 0,
-        entries_max: ENTRIES_MAX / compared_runs,
+        snapshots_max: if is_whole { usize::MAX } else { SNAPSHOTS_MAX },
+        entries_max: if is_whole { usize::MAX } else { ENTRIES_MAX / compared_runs },
         budget: wants_diffs.then(DiffBudget::new),
     };
     sides.iter().map(|side| side.as_ref().map(|side| comparer.compare(side))).collect()
@@ -163,6 +165,7 @@ struct RunComparer<'a> {
     /// Read when the first run with other code needs it.
     base_code: Option<Result<Tree, String>>,
     snapshots_read: usize,
+    snapshots_max: usize,
     /// The share of [`ENTRIES_MAX`] for each run.
     entries_max: usize,
     /// `None` if no diffs were requested.
@@ -193,7 +196,7 @@ impl RunComparer<'_> {
     }
 
     fn add_files(&mut self, side: &RunSide<'_>, changes: &mut RunChanges) -> Result<(), String> {
-        if self.snapshots_read == SNAPSHOTS_MAX {
+        if self.snapshots_read == self.snapshots_max {
             return Err(format!("one comparison lists the files of at most {SNAPSHOTS_MAX} runs"));
         }
         let base = self.base;

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use prost::Message as _;
 use runyard_proto::v1::{CompareRunsRequest, CompareRunsResponse, ComparedRun};
 use runyard_requests::grpc_status::{self, proposal_status};
 use runyard_requests::names;
@@ -13,7 +14,7 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use super::changes::run_changes;
-use super::curve_query::CurveQuery;
+use super::curve_query::{CurveQuery, too_large};
 use super::mlflow_runs;
 use super::series_uploads::upload_deadline;
 use super::target::CurveTarget;
@@ -22,6 +23,8 @@ use crate::context::ServerContext;
 
 /// The number of targets that are read at once.
 const CONCURRENT_READS: usize = 4;
+/// The largest response that the CLI reads.
+const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
 pub(super) async fn compare(
     ctx: &ServerContext,
@@ -42,12 +45,13 @@ pub(super) async fn compare(
     shorten_keys(&mut items);
 
     if request.changes || request.diffs {
-        let wants_diffs = request.diffs;
-        let changes = blocking(move || run_changes(&targets, wants_diffs)).await;
+        let (wants_diffs, is_whole) = (request.diffs, request.whole);
+        let changes = blocking(move || run_changes(&targets, wants_diffs, is_whole)).await;
         let changes = changes.map_err(grpc_status::task_failed("compare the code"))?;
         items.iter_mut().zip(changes).for_each(|(item, changes)| item.changes = changes);
     }
-    Ok(CompareRunsResponse { items })
+    let response = CompareRunsResponse { items };
+    if response.encoded_len() > RESPONSE_BYTES_MAX { Err(too_large()) } else { Ok(response) }
 }
 
 /// Returns a target's side of the comparison, and the loaded target unless it is an MLflow run.

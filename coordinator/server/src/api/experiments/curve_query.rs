@@ -21,6 +21,10 @@ pub(super) struct CurveQuery {
     /// The requested metrics; empty for all.
     names: Vec<String>,
     pub(super) is_summary_only: bool,
+    /// Whether the comparison fails instead of leaving something out.
+    pub(super) is_whole: bool,
+    /// Whether that also holds for the curves' points.
+    pub(super) has_all_points: bool,
     /// The steps to zoom in on, if any.
     pub(super) steps: Option<RangeInclusive<i64>>,
     /// Maximum number of points in one curve.
@@ -57,7 +61,11 @@ impl CurveQuery {
             return Err(Status::invalid_argument("`from_step` is greater than `to_step`"));
         }
 
+        let has_all_points = request.whole && request.points_max == 0;
+        let unless_whole = |limit: usize| if request.whole { usize::MAX } else { limit };
         Ok(Self {
+            is_whole: request.whole,
+            has_all_points,
             names: request.names.clone(),
             is_summary_only: request.summary_only,
             steps: Some(steps).filter(|steps| *steps != Self::ALL_STEPS),
@@ -65,11 +73,11 @@ impl CurveQuery {
                 0 => CURVE_POINTS_DEFAULT,
                 points => points as usize,
             },
-            points_max: 250_000 / target_count,
+            points_max: if has_all_points { 2_000_000 } else { 250_000 } / target_count,
             gpu_points_max: 50_000 / target_count,
-            curves_max: 50_000 / target_count,
-            tasks_per_stage_max: (1_000 / target_count).min(200),
-            mlflow_runs_max: (1_000 / target_count).min(100),
+            curves_max: if request.whole { 200_000 } else { 50_000 } / target_count,
+            tasks_per_stage_max: unless_whole((1_000 / target_count).min(200)),
+            mlflow_runs_max: unless_whole((1_000 / target_count).min(100)),
             detail_bytes_max: (128 << 20) / target_count as u64,
         })
     }
@@ -91,14 +99,41 @@ impl CurveQuery {
 
     /// Returns how many points each of `curves` gets if they have `points` in all.
     pub(super) fn points_per_curve(&self, points: usize, curves: usize) -> usize {
+        if self.has_all_points {
+            return self.points_max;
+        }
         (points / curves.max(1)).max(CURVE_POINTS_MIN).min(self.curve_points_max)
     }
 
-    pub(super) fn omitted_curves_note(&self, target: &str, omitted: usize) -> Option<String> {
-        (omitted > 0).then(|| {
-            format!("{omitted} more curves of {target} are left out; select metrics by name")
-        })
+    /// Fails if all points are wanted, and a target's `points` do not fit.
+    pub(super) fn check_points(&self, points: u64) -> Result<(), Status> {
+        if self.has_all_points && points > self.points_max as u64 {
+            Err(too_large())
+        } else {
+            Ok(())
+        }
     }
+
+    pub(super) fn omitted_curves_note(
+        &self,
+        target: &str,
+        omitted: usize,
+    ) -> Result<Option<String>, Status> {
+        // A metric that is requested by name is never omitted.
+        if self.is_whole && self.names.is_empty() && omitted > 0 {
+            return Err(too_large());
+        }
+        Ok((omitted > 0).then(|| {
+            format!("{omitted} more curves of {target} are left out; select metrics by name")
+        }))
+    }
+}
+
+pub(super) fn too_large() -> Status {
+    Status::failed_precondition(
+        "the whole comparison does not fit in one response; compare fewer runs or only their stages, \
+         or ask for less with `--points 500`, `--no-curves` or `--metric NAME`",
+    )
 }
 
 /// Returns a curve with the statistics of `full_sample`, and `points` ordered by step.
@@ -138,6 +173,22 @@ fn lower_is_better(name: &str) -> Option<bool> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn whole_comparison_fails_where_another_leaves_something_out() {
+        let query = |whole: bool, points_max: u32| {
+            let targets = vec![String::new(); 2];
+            let request = CompareRunsRequest { targets, whole, points_max, ..Default::default() };
+            CurveQuery::new(&request).expect("valid")
+        };
+        let fits = |query: CurveQuery| {
+            [query.check_points(1_000_001).is_ok(), query.omitted_curves_note("t-1", 1).is_ok()]
+        };
+        assert_eq!(fits(query(false, 0)), [true, true]);
+        assert_eq!(fits(query(true, 500)), [true, false]);
+        assert_eq!(fits(query(true, 0)), [false, false]);
+        assert!(query(true, 0).check_points(1_000_000).is_ok());
+    }
 
     #[test]
     fn direction_of_a_metric_is_known_only_from_a_clear_name() {

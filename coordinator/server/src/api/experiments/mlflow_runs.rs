@@ -136,7 +136,7 @@ pub(super) async fn compared_run(
     let children = snapshot.active_children(id).into_iter().take(query.mlflow_runs_max);
     let mut compared = ComparedRun {
         summary: Some(search_row(&snapshot, run).into_message()),
-        notes: Vec::from_iter(query.omitted_curves_note(id, run.metrics.len() - names.len())),
+        notes: Vec::from_iter(query.omitted_curves_note(id, run.metrics.len() - names.len())?),
         mlflow_runs: children.map(|run| search_row(&snapshot, run).into_message()).collect(),
         ..ComparedRun::default()
     };
@@ -144,8 +144,12 @@ pub(super) async fn compared_run(
 
     let curves_with_points = names.iter().filter(|name| query.wants_points(NO_TASK, name)).count();
     let limit = query.points_per_curve(query.points_max, curves_with_points);
+    let mut total_points = 0;
     for names in names.chunks(METRICS_PER_READ) {
         let series = data.points(id, names).await.map_err(grpc_status::tracking_status)?;
+        let wanted = series.iter().filter(|(name, _)| query.wants_points(NO_TASK, name));
+        total_points += wanted.map(|(_, points)| points.len() as u64).sum::<u64>();
+        query.check_points(total_points)?;
         let query = query.clone();
         let curves = blocking(move || {
             series
@@ -165,9 +169,9 @@ fn curve(name: &str, points: &[MetricPoint], query: &CurveQuery, limit: usize) -
     for (point, index) in points.iter().zip(0..) {
         let step = if has_steps { point.step } else { index };
         let at_ms = unsigned_ms(point.timestamp_ms);
-        full_sample.push(Some(step), at_ms, point.value, SAMPLE_POINTS);
+        full_sample.push(Some(step), at_ms, point.value, SAMPLE_POINTS.max(limit));
         if query.steps.as_ref().is_some_and(|steps| steps.contains(&step)) {
-            zoomed_sample.push(Some(step), at_ms, point.value, SAMPLE_POINTS);
+            zoomed_sample.push(Some(step), at_ms, point.value, SAMPLE_POINTS.max(limit));
         }
     }
 

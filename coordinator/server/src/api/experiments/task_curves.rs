@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_history::curves::{AttemptSelection, CurveSample, TaskCurves, metric_name};
 use runyard_history::run_values::{
-    NamedTask, RunValues, qualified_name, representative_tasks, shard_task_name,
+    NamedTask, RunValues, TASKS_LISTED_MAX, qualified_name, representative_tasks, shard_task_name,
 };
 use runyard_history::search::SearchRow;
 use runyard_pipeline::Goal;
@@ -50,7 +50,8 @@ pub(super) fn compared_tasks(
         }
     };
 
-    let mut values = RunValues::params_of(run, &stages);
+    let tasks_max = if query.is_whole { usize::MAX } else { TASKS_LISTED_MAX };
+    let mut values = RunValues::params_of(run, &stages, tasks_max);
     let mut compared = ComparedRun::default();
     if let Some(tracking_data) = tracking_data {
         mlflow_runs::add_logged_params(tracking_data, &mut values);
@@ -79,13 +80,14 @@ pub(super) fn compared_tasks(
         selection: attempt_selection(&resolved),
         task_count: included_tasks.len(),
         omitted_curves: 0,
+        points: 0,
         summary,
         compared,
     };
     included_tasks.iter().try_for_each(|named_task| builder.add_task(named_task))?;
 
     let ComparedRunBuilder { omitted_curves, summary, mut compared, .. } = builder;
-    compared.notes.extend(query.omitted_curves_note(&summary.target, omitted_curves));
+    compared.notes.extend(query.omitted_curves_note(&summary.target, omitted_curves)?);
     Ok(ComparedRun { summary: Some(summary), ..compared })
 }
 
@@ -158,6 +160,8 @@ struct ComparedRunBuilder<'a> {
     task_count: usize,
     /// The number of curves beyond the limit.
     omitted_curves: usize,
+    /// The number of points that the requested curves have before downsampling.
+    points: u64,
     summary: ExperimentRun,
     compared: ComparedRun,
 }
@@ -185,11 +189,14 @@ impl ComparedRunBuilder<'_> {
         };
         let limit =
             query.points_per_curve(query.points_max / self.task_count, requested_curves().count());
+        self.points += requested_curves().map(|(_, curve)| curve.sample.count()).sum::<u64>();
+        query.check_points(self.points)?;
 
         let steps = query.steps.clone().unwrap_or(CurveQuery::ALL_STEPS);
         // The detail is a range of steps, read again from the full series at a finer resolution.
-        let may_read_detail = query.steps.is_some()
-            && curves.bytes() <= query.detail_bytes_max / self.task_count as u64;
+        let may_read_detail = query.has_all_points
+            || (query.steps.is_some()
+                && curves.bytes() <= query.detail_bytes_max / self.task_count as u64);
         let coarse_names = requested_curves()
             .filter(|(_, curve)| may_read_detail && curve.sample.is_too_coarse(&steps, limit));
         let coarse_names: Vec<&str> = coarse_names.map(|(name, _)| name.as_str()).collect();
@@ -242,6 +249,7 @@ impl ComparedRunBuilder<'_> {
                 } else {
                     curve.sample.select(&CurveQuery::ALL_STEPS, limit)
                 };
+                self.points += points.len() as u64;
                 self.compared.gpu_curves.push(with_task(curve_message(
                     name,
                     &curve.sample,

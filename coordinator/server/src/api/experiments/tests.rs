@@ -147,11 +147,14 @@ async fn archived_and_cached_runs_have_curves_and_the_others_a_note_and_last_val
 
     let zoom = CompareRunsRequest { from_step: Some(100), to_step: Some(199), ..targets(&["t-3"]) };
     assert_eq!(compare(&server, zoom).await[0].curves[0].steps, Vec::from_iter(100..200));
+    let whole = CompareRunsRequest { whole: true, ..targets(&["t-3"]) };
+    assert_eq!(compare(&server, whole).await[0].curves[0].steps, Vec::from_iter(0..POINTS));
     let many = compare::compare(&server.ctx, targets(&["t-1"; 101])).await.expect_err("too many");
     assert_eq!(many.code(), tonic::Code::InvalidArgument);
 
     let runs = RunsService::new(server.ctx.clone());
-    for (points_max, expected) in [(0, POINTS as usize..=POINTS as usize), (10, 3..=10)] {
+    let all = POINTS as usize;
+    for (points_max, expected) in [(0, all..=all), (u32::MAX, all..=all), (10, 3..=10)] {
         let request = MetricsRequest { target: "t-3".into(), points_max, ..Default::default() };
         let answer = runs.metrics(server.request(request)).await.expect("metrics").into_inner();
         let [loss] = &answer.series[..] else { panic!("{:?}", answer.series.len()) };

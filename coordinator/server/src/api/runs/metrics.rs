@@ -49,7 +49,7 @@ fn read_metrics(target: &CurveTarget, request: &MetricsRequest) -> Result<Metric
         tasks.iter().any(|task| !task.attempts.is_empty() && expiry(task).is_none());
 
     let mut response = MetricsResponse::default();
-    let mut downsampled_count = 0;
+    let (mut downsampled_count, mut points_left) = (0, POINTS_MAX as u64);
     for task in &tasks {
         response.devices.extend(device_series(&target.ctx, task));
         response.used.extend(device_usage(task));
@@ -69,7 +69,10 @@ fn read_metrics(target: &CurveTarget, request: &MetricsRequest) -> Result<Metric
         }
         response.notes.extend(notes);
 
-        let limit = PointLimit::new(&curves, request, POINTS_MAX / tasks.len());
+        let limit = match request.points_max {
+            u32::MAX => PointLimit::whole(&curves, request, &mut points_left)?,
+            _ => PointLimit::new(&curves, request, POINTS_MAX / tasks.len()),
+        };
         downsampled_count += limit.downsampled_count;
         let mut series = select_points(target, &curves, request, limit.per_series)?;
         add_last_values(&mut series, task, selection);
@@ -118,6 +121,24 @@ struct PointLimit {
 }
 
 impl PointLimit {
+    /// Takes all points of the requested series from `points_left`, or fails.
+    fn whole(
+        curves: &TaskCurves,
+        request: &MetricsRequest,
+        points_left: &mut u64,
+    ) -> Result<Self, Status> {
+        let requested = curves.metrics.iter().filter(|(name, _)| is_requested(request, name));
+        let points: u64 = requested.map(|(_, curve)| curve.sample.count()).sum();
+        *points_left = points_left.checked_sub(points).ok_or_else(|| {
+            Status::failed_precondition(format!(
+                "{} has more than the {POINTS_MAX} points of one response; request one of its tasks, \
+                 select metrics by name, or downsample with `--points N`",
+                request.target
+            ))
+        })?;
+        Ok(Self { per_series: POINTS_MAX, downsampled_count: 0 })
+    }
+
     /// Divides `points_max` equally among the requested series.
     fn new(curves: &TaskCurves, request: &MetricsRequest, points_max: usize) -> Self {
         let requested = || curves.metrics.iter().filter(|(name, _)| is_requested(request, name));
@@ -265,6 +286,12 @@ mod tests {
         assert_eq!(limit(1_000_000, &[]), (333_333, 2));
         assert_eq!(limit(1_000_000, &["medium"]), (1_000_000, 0));
         assert_eq!(limit(1_000_000, &["long"]), (1_000_000, 1));
+
+        // The second task with such a series no longer fits.
+        let request = MetricsRequest { names: vec!["medium".into()], ..Default::default() };
+        let mut points_left = POINTS_MAX as u64;
+        let fits = [1, 2].map(|_| PointLimit::whole(&curves, &request, &mut points_left).is_ok());
+        assert_eq!(fits, [true, false]);
     }
 
     #[tokio::test]
