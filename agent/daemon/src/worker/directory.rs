@@ -10,7 +10,7 @@ use prost::Message as _;
 use runyard_devices::WorkerDeviceUsage;
 use runyard_proto::agent::{DesiredWorker, WorkerReport};
 use runyard_runtime::workspace::{Workspace, WorkspaceFingerprint, remove_all};
-use runyard_runtime::{WorkerDir, WorkerError};
+use runyard_runtime::{WorkerDir, WorkerDirState, WorkerError};
 use runyard_support::error_chain;
 use runyard_transport::task::blocking;
 use tokio::sync::mpsc::UnboundedReceiver;
@@ -160,6 +160,10 @@ fn remove(ctx: &WorkerContext, job: &WorkerHandle) {
     let is_reusable =
         ctx.host.isolation.pid_namespace && is_host_process && is_trusted && was_started;
 
+    // Without a PID namespace, processes can outlive a shim that was killed.
+    let is_released = |shim: &WorkerDir| matches!(shim.state(), Ok(WorkerDirState::Released));
+    let has_no_processes = matches!(&shim, Ok(Some(shim)) if is_released(shim));
+
     let release_shim_dir = |shim: WorkerDir| {
         if is_reusable { ctx.host.shim_pool.recycle(&shim) } else { shim.remove() }
     };
@@ -181,7 +185,7 @@ fn remove(ctx: &WorkerContext, job: &WorkerHandle) {
         }
     }
 
-    if let Some(copy) = job.take_snapshot_copy().filter(|_| was_started) {
+    if let Some(copy) = job.take_snapshot_copy().filter(|_| has_no_processes) {
         // A file can have only one watch, and the next worker needs its own.
         drop(reads::take_snapshot_watch(job));
         ctx.stores.files.keep_snapshot(*copy);
