@@ -114,6 +114,15 @@ stages:
     resources: { cpu: 0.1 }
 "#;
 
+const SIZES: &str = r#"version: 3
+name: sizes
+stages:
+  check:
+    inputs: { photos: { from: dataset://traffic, rows: labelled } }
+    run: test "$(cat inputs/photos/_files/*/*)" = GIF89a2222222222
+    resources: { cpu: 0.1 }
+"#;
+
 const PREDICT: &str = r#"
 def predict(example):
     content = open(example["photo"], "rb").read()
@@ -122,7 +131,6 @@ def predict(example):
 "#;
 
 #[test]
-#[ignore = "long: `uploaded_files_are_kept_only_on_request_*` covers the capture"]
 fn kept_uploads_are_test_data_as_they_are() {
     let shop = Shop::start(&[
         "capture: { to: traffic, every: 1s, drop: email, files: { max-size: 4MB } }",
@@ -149,6 +157,11 @@ fn kept_uploads_are_test_data_as_they_are() {
     let skipped =
         shop.wait_until("the counts", |it| it["capture"]["skipped"]["file_not_kept"] == 1);
     assert_eq!(skipped["capture"]["skipped"]["file_evicted"], 1);
+
+    // Of the two kept uploads, a stage gets only the selected one.
+    shop.write(&[("labels.csv", "request_id,label\nr2,cat\n"), ("sizes.yaml", SIZES)]);
+    shop.cli(&["deploy", "labels", "shop", "labels.csv"]).exits(0);
+    shop.cli(&["run", "--wait", "-f", "sizes.yaml"]).exits(0);
 
     let labels = "request_id,label\nr1,cat\nr2,cat\nr3,dog\nr4,cat\n";
     shop.write(&[("labels.csv", labels), ("retrain.yaml", RETRAINING), ("predict.py", PREDICT)]);

@@ -134,6 +134,23 @@ fn inputs(state: &State, run: &Run, stage: &Stage) -> Result<Vec<ResolvedInput>,
     Ok(work.inputs)
 }
 
+#[test]
+fn selection_needs_no_space_for_the_version_and_does_not_prefetch_it() {
+    for (input, trees) in [(WHOLE, 1), (SELECTED, 0)] {
+        let mut env = cluster(true);
+        submit(&mut env, input, "type: model");
+        let pipeline = Arc::clone(&run(&env, "t-1").pipeline);
+        let select = pipeline.stages.iter().find(|stage| stage.preparation.is_some());
+        let stage = select.or(pipeline.stage("train")).expect("a stage");
+        let resolved = inputs(&env.state, run(&env, "t-1"), stage).expect("it may read them");
+        assert_eq!(resolved.len(), 1);
+
+        let key = format!("t-1/{}", stage.name);
+        env.queue(&key, resolved);
+        assert_eq!(crate::scheduling::input_space::trees(&env.state, &task(&key)).len(), trees);
+    }
+}
+
 fn selection_root() -> Digest {
     Digest::of(Preparation::FILES.as_bytes())
 }

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_blobs::client::LARGE_TREE_BYTES_MIN;
-use runyard_pipeline::Preparation;
+use runyard_pipeline::{Preparation, PreparationStep};
 use runyard_scheduler::{Demand, InputSpace, LargeInput, Node};
 use runyard_state::entity::{self, ResolvedInput, ResolvedSource, ResumePoint};
 use runyard_state::{Placement, State};
@@ -167,7 +167,7 @@ fn large_inputs(
 }
 
 /// Returns the roots of the task's inputs and of the model that it serves, each with its `include`.
-pub(super) fn trees<'s>(state: &'s State, key: &TaskKey) -> Vec<(Digest, &'s [String])> {
+pub(crate) fn trees<'s>(state: &'s State, key: &TaskKey) -> Vec<(Digest, &'s [String])> {
     let root = |input: &ResolvedInput| match input.source {
         // The agent restores a checkpoint by other means.
         ResolvedSource::Tree(root) if input.name != ResumePoint::INPUT_NAME => Some(root),
@@ -182,6 +182,12 @@ pub(super) fn trees<'s>(state: &'s State, key: &TaskKey) -> Vec<(Digest, &'s [St
         let inputs = revision.spec.inputs.iter();
         let inputs = inputs.filter_map(|input| Some((root(&input.resolved)?, &input.include[..])));
         return inputs.chain([(revision.spec.model_root, &[][..])]).collect();
+    }
+
+    // A selection of rows fetches only a version's tables, and most of a large version is uploads.
+    let preparation = stage_of(state, key).and_then(|stage| stage.preparation.as_ref());
+    if preparation.is_some_and(|it| it.step == PreparationStep::Select) {
+        return Vec::new();
     }
 
     let inputs = state.tasks.get(key).into_iter().flat_map(|task| &task.inputs);
