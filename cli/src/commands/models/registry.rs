@@ -119,7 +119,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 ));
             }
             if env.printer.is_structured_format() {
-                env.printer.show(&ModelView(moved, /* releases */ Vec::new()))?;
+                env.printer.show(&ModelView::new(moved, /* releases */ Vec::new()))?;
             }
 
             if version.is_some() && is_followed(&client, model, alias).await {
@@ -172,7 +172,7 @@ pub(crate) async fn fetch_view(client: &Client, text: &str) -> Result<Box<dyn Pr
             text.parse::<ModelRef>().map_err(|error| CliError::usage(error.to_string()))?;
         let model = get_version(client, &reference).await?;
         let releases = releases::list_for_model(client, &model.name).await;
-        return Ok(Box::new(ModelVersionView(ModelView(model, releases))));
+        return Ok(Box::new(ModelVersionView(ModelView::new(model, releases))));
     }
 
     let name = text.strip_prefix("model://").unwrap_or(text);
@@ -182,7 +182,7 @@ pub(crate) async fn fetch_view(client: &Client, text: &str) -> Result<Box<dyn Pr
         older.versions.append(&mut model.versions);
         (model.versions, model.next_before) = (older.versions, older.next_before);
     }
-    Ok(Box::new(ModelView(model, releases::list_for_model(client, name).await)))
+    Ok(Box::new(ModelView::new(model, releases::list_for_model(client, name).await)))
 }
 
 /// Fetches a model with exactly the one version that `reference` selects.
@@ -284,7 +284,7 @@ mod tests {
 
         let list = v1::Model::table(std::slice::from_ref(&model), &options).csv();
         assert!(list.contains("\nchurn,2,1,"), "{list}");
-        let details = ModelView(model, Vec::new()).table(&options);
+        let details = ModelView::new(model, Vec::new()).table(&options);
         assert!(details.render(&options).contains("2 (outdated)"));
         assert!(!details.csv().contains("outdated"));
     }

@@ -11,8 +11,10 @@ pub(crate) use kept_list::describe_kept_files;
 pub(crate) use wait::{for_kept_files, suggest_partial_outputs};
 
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 use std::time::Duration;
 
+use futures::{StreamExt as _, stream};
 use runyard_blobs::files::check_name_clashes;
 use runyard_client::{Client, CommandContext, RunTarget, data_transfer_error};
 use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, ExitOutcome, Result};
@@ -31,6 +33,8 @@ use self::kept_list::KeptList;
 const DEFAULT_DIR: &str = "artifacts";
 /// How long `ls` waits for the files of attempts that have just ended.
 const LIST_WAIT: Duration = Duration::from_secs(10);
+/// A small output costs mostly round trips, so several are downloaded at once.
+const CONCURRENT_DOWNLOADS: usize = 8;
 
 /// Arguments of `runyard artifacts`.
 #[derive(Debug, clap::Args)]
@@ -195,9 +199,22 @@ async fn download(
     let destinations = prepare_destinations(items, into, force)?;
     let mut fetched = Vec::new();
     let progress = Progress::new(&env.printer);
-    for (item, destination) in items.iter().zip(destinations) {
+    // After a failure, the started downloads must still end, or their partial folders would stay.
+    let failure = OnceLock::new();
+    let fetch = |index: usize| {
+        let (root, destination) = (&items[index].output.root, &destinations[index]);
+        let progress = &progress;
+        async move { (index, client.fetch_tree(root, destination, force, progress).await) }
+    };
+    let indexes = (0..items.len()).take_while(|_| failure.get().is_none());
+    let mut downloads = stream::iter(indexes).map(fetch).buffered(CONCURRENT_DOWNLOADS);
+    while let Some((index, result)) = downloads.next().await {
+        if let Err(error) = result {
+            failure.get_or_init(|| error);
+            continue;
+        }
+        let (item, destination) = (&items[index], &destinations[index]);
         let root = &item.output.root;
-        client.fetch_tree(root, &destination, force, &progress).await?;
         let size = match &item.kept {
             Some(files) => {
                 format!("{}, from {}", kept_list::describe_size(files), kept_list::origin(files))
@@ -206,7 +223,7 @@ async fn download(
         };
         progress.print_line(&escape_controls(&format!("✓ {} ({size})", destination.display())));
         if !env.printer.is_machine_readable() {
-            env.printer.write_stdout(format!("{}\n", destination.display()).as_bytes())?;
+            progress.write_stdout(format!("{}\n", destination.display()).as_bytes())?;
         }
 
         let mut value = json!({
@@ -219,6 +236,10 @@ async fn download(
             value["kept"] = json_of("KeptFiles", files)?;
         }
         fetched.push(value);
+    }
+    drop(downloads);
+    if let Some(error) = failure.into_inner() {
+        return Err(error);
     }
     env.printer.show_if_structured(&json!({ "index": 0, "items": fetched }))
 }

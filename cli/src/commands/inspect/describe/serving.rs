@@ -14,14 +14,22 @@ use super::{capture, format_fields, health, live, outcomes, rollout, tokens};
 
 /// Printable details of a model and its versions, given its releases, newest first.
 #[derive(Debug)]
-pub(crate) struct ModelView(pub(crate) v1::Model, pub(crate) Vec<v1::Release>);
+pub(crate) struct ModelView(pub(crate) v1::Model, Vec<v1::Release>);
 
 impl ModelView {
+    pub(crate) fn new(model: v1::Model, mut releases: Vec<v1::Release>) -> Self {
+        // The sort is stable, so each version's releases stay newest first.
+        releases.sort_by_key(|release| release.model_version);
+        Self(model, releases)
+    }
+
     /// Returns the status to display for a version. The recorded status is `served` even if only
     /// staging served the version, or production rolled it back; the release's state is shown then.
     pub(super) fn status_label<'a>(&'a self, version: &'a v1::ModelVersion) -> &'a str {
         let Self(_, releases) = self;
-        let releases = releases.iter().filter(|release| release.model_version == version.version);
+        let first = releases.partition_point(|release| release.model_version < version.version);
+        let releases =
+            releases[first..].iter().take_while(|it| it.model_version == version.version);
         // A release that was rolled back says little of a model that another release has served well.
         let rank = |state: &&str| match ReleaseState::parse(state) {
             Some(ReleaseState::Live) => 0,
