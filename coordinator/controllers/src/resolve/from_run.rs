@@ -11,6 +11,8 @@ use runyard_state::State;
 use runyard_state::entity::{OutputRoot, Run, TaskResult};
 use runyard_types::RunName;
 
+use super::lookup::list_changes;
+
 /// Returns the result of the ad hoc run `name`, with the outputs that `wanted` declares. A plan gives
 /// the `planned` files of its snapshot, which is not uploaded.
 ///
@@ -35,7 +37,7 @@ pub(super) fn find(
     let list_tree = |root| list_snapshot_files(store, &run.project, root).ok();
     let changes = adhoc.differences(wanted, &snapshot, &own_snapshot, &list_tree);
     if !changes.is_empty() {
-        return Err(super::describe_changes(&changes));
+        return Err(format!("changed: {}", list_changes(changes.iter(), changes.len())));
     }
     if !adhoc.is_trusted_by((state, run, stage), &snapshot, &own_snapshot) {
         return Err(

@@ -196,11 +196,16 @@ impl CacheLookup<'_> {
         let components: BTreeSet<String> =
             current.describe_changes_since(&previous).into_iter().collect();
         let files = files.unwrap_or_default();
-        let first: Vec<&str> = files.union(&components).take(3).map(String::as_str).collect();
-        match files.len() + components.difference(&files).count() - first.len() {
-            0 => first.join(", "),
-            more => format!("{} and {more} more", first.join(", ")),
-        }
+        list_changes(files.union(&components), files.len() + components.difference(&files).count())
+    }
+}
+
+/// Names the first few of `count` changes.
+pub(super) fn list_changes<'a>(changes: impl Iterator<Item = &'a String>, count: usize) -> String {
+    let first: Vec<&str> = changes.take(3).map(String::as_str).collect();
+    match count - first.len() {
+        0 => first.join(", "),
+        more => format!("{} and {more} more", first.join(", ")),
     }
 }
 
