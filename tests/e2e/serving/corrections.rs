@@ -31,7 +31,7 @@ const PARTS: &str = r#"version: 3
 name: parts
 stages:
   score:
-    matrix: { part: [a, b, c] }
+    matrix: { axes: { part: [a, b, c] } }
     env: { PART: "${{ matrix.part }}" }
     resources: { cpu: 0.1 }
     inputs: { model: "model://shop@1" }

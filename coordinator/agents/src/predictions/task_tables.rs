@@ -107,7 +107,7 @@ mod tests {
             let mut env = StateFixture::new();
             env.node("a", &[]);
             env.submit(
-                "version: 3\nname: t\nstages:\n  score: { run: x, matrix: { part: [1, 2] }, \
+                "version: 3\nname: t\nstages:\n  score: { run: x, matrix: { axes: { part: [1, 2] } }, \
                  resources: { cpu: 0.1 }, outputs: { scores: s.csv } }\n",
             );
             let [_, second] = [FIRST, SECOND].map(|key| {
