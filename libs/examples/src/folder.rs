@@ -39,7 +39,8 @@ pub(crate) fn read(
     let (names, mut others): (Vec<_>, Vec<_>) =
         files.into_iter().filter(|name| !tables.contains(name)).partition(is_example);
     if let Some(splits) = Splits::of_files(&Vec::from_iter(names.iter().map(String::as_str))) {
-        return Err(ExamplesError::several_splits(from, &splits, ""));
+        let remedy = ", or if they are classes, list the examples in a table";
+        return Err(ExamplesError::several_splits(from, &splits, remedy));
     }
 
     let labels: Vec<Value> = match label_folder {

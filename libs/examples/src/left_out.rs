@@ -7,8 +7,8 @@ use runyard_tables::{LeftOutReason, TableFormat};
 
 use crate::error::ExamplesError;
 
-/// The extensions, besides those of tables, of files that usually describe the examples.
-const ANNOTATIONS: &str = "cache dvc md md5 sha256 txt xml yaml yml";
+/// The extensions, besides those of tables, of files that usually describe or fetch the examples.
+const ANNOTATIONS: &str = "cache dvc ipynb log md md5 py sh sha256 txt xml yaml yml";
 /// The extensions of tables that are not read.
 const UNREAD_TABLES: &str = "avro ods orc xls xlsm xlsx";
 
@@ -34,7 +34,7 @@ pub(crate) fn note(folder: &str, names: &[impl AsRef<str>], reason: &str) -> Opt
 }
 
 /// Returns the `others` that may be examples too. A sidecar is named after one of the `stems` of the
-/// examples, or is an annotation, unless those outnumber the examples.
+/// examples, lies beside their subfolders, or is an annotation, unless those far outnumber the examples.
 pub(crate) fn without_sidecars<'a>(stems: &[&str], others: &'a [String]) -> Vec<&'a str> {
     let known: BTreeSet<&str> = stems.iter().copied().collect();
     let is_named_after_example = |name: &str| {
@@ -44,8 +44,11 @@ pub(crate) fn without_sidecars<'a>(stems: &[&str], others: &'a [String]) -> Vec<
         |name: &str| TableFormat::of_name(name).is_some() || has_extension(name, ANNOTATIONS);
 
     let mut lost: Vec<&str> = others.iter().map(String::as_str).collect();
-    lost.retain(|name| !is_named_after_example(name));
-    if lost.iter().filter(|name| is_annotation(name)).count() <= stems.len() {
+    let has_top_level_example = stems.iter().any(|stem| !stem.contains('/'));
+    lost.retain(|name| {
+        (has_top_level_example || name.contains('/')) && !is_named_after_example(name)
+    });
+    if lost.iter().filter(|name| is_annotation(name)).count() <= 2 * stems.len() {
         lost.retain(|name| !is_annotation(name));
     }
     lost

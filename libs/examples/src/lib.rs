@@ -27,4 +27,5 @@ pub use folder::is_media;
 pub use job::{EXAMPLES_VARIABLE, ExamplesJob, JobFolders, runner_digest};
 pub use reader::ExampleReader;
 pub use table::chat::{LAST_MESSAGE, ends_with_answer};
-pub use table::{SPLIT_COLUMN, column_list};
+pub use table::column_list;
+pub use table::files::SPLIT_COLUMN;

@@ -1,15 +1,13 @@
 //! Reads a table, or a folder of tables, with one row for each example.
 
 pub(crate) mod chat;
+pub(crate) mod files;
 pub(crate) mod rows;
 
 use std::collections::{BTreeMap, HashMap};
 
-use runyard_checks::{DataFile, list_data_files};
 use runyard_pipeline::{ExampleColumns, ExampleId};
-use runyard_tables::{
-    CellBuffer, CellKind, Json, Splits, is_hidden_or_auxiliary, quote_cell, split_of_name,
-};
+use runyard_tables::{CellBuffer, CellKind, Json, quote_cell};
 
 use self::rows::{RawCell, read_rows};
 use crate::error::ExamplesError;
@@ -17,9 +15,6 @@ use crate::example::{Example, Value};
 use crate::reader::{ExampleReader, Visitor};
 use crate::typing::{is_missing, number_json, scalar_json};
 use crate::{embedded, left_out};
-
-/// The key of `where` that also selects files by their names, as in `test-00000-of-00002.parquet`.
-pub const SPLIT_COLUMN: &str = "split";
 
 /// What the first pass has found in a column. Only cells of CSV count.
 #[derive(Default)]
@@ -45,8 +40,9 @@ pub(crate) fn read(
     settings: &ExampleColumns,
     visit: &mut Visitor<'_>,
 ) -> Result<Vec<String>, ExamplesError> {
-    let split = settings.filter.get(SPLIT_COLUMN).and_then(|value| split_of_name(value));
-    let files = data_files(reader, split)?;
+    let mut remaining = settings.clone();
+    let files = files::select(reader, &mut remaining)?;
+    let settings = &remaining;
     let id_column = if let ExampleId::Column(name) = &settings.id { Some(&**name) } else { None };
     let mut table = Table { reader, settings, facts: BTreeMap::new(), ids: HashMap::new() };
 
@@ -77,14 +73,6 @@ pub(crate) fn read(
         "remove it, or write it as CSV, JSON Lines or Parquet, plain or with gzip or zstd",
     )?;
 
-    // Without such a column, the files' names have settled `where`.
-    let mut settled = settings.clone();
-    let is_selected =
-        |(file, _): &(DataFile, String)| file.name.split('/').any(|it| split_of_name(it) == split);
-    if split.is_some() && !table.facts.contains_key(SPLIT_COLUMN) && files.iter().all(is_selected) {
-        settled.filter.remove(SPLIT_COLUMN);
-    }
-    let mut table = Table { settings: &settled, ..table };
     table.check_columns()?;
     notes.extend(table.facts.iter().filter_map(|(name, facts)| {
         let text = facts.first_text.as_ref().filter(|_| facts.scalar_count > facts.text_count)?;
@@ -119,31 +107,6 @@ pub(crate) fn read(
         ));
     }
     Ok(notes)
-}
-
-/// Returns the files to read, each with its path from the working directory. Of several splits, only
-/// the `wanted` one is read.
-fn data_files(
-    reader: &ExampleReader<'_>,
-    wanted: Option<&str>,
-) -> Result<Vec<(DataFile, String)>, ExamplesError> {
-    let from = &reader.examples.from;
-    let path = reader.require(from)?;
-    let with_path = |file: DataFile| {
-        let shown = if path.is_dir() { format!("{from}/{}", file.name) } else { from.clone() };
-        (file, shown)
-    };
-    let mut files = list_data_files(&path)?;
-    files.retain(|file| !path.is_dir() || !is_hidden_or_auxiliary(&file.name));
-
-    let splits = Splits::of_tables(&Vec::from_iter(files.iter().map(|file| file.name.as_str())));
-    if let (Some(splits), None) = (&splits, wanted) {
-        let remedy = ", or select its files, as in `where: { split: test }`";
-        return Err(ExamplesError::several_splits(from, splits, remedy));
-    }
-    let is_wanted =
-        |file: &&DataFile| splits.as_ref().is_none_or(|it| it.split_of(&file.name) == wanted);
-    Ok(files.iter().filter(is_wanted).cloned().map(with_path).collect())
 }
 
 /// Lists columns for a message. Of many, it keeps the first and the last, where labels usually are.

@@ -162,5 +162,15 @@ fn leaving_out_over_one_percent_is_refused_except_for_sidecars() {
     );
 
     outcome(2, &["v/0/0.png.json", "v/1/1_points.npy", "v/classes.txt"]).expect("are sidecars");
-    assert_refused(outcome(2, &["v/0/x.txt", "v/0/y.txt", "v/1/z.txt"]), "over 1%");
+    outcome(2, &["v/val.zip", "v/0/fetch.py"]).expect("are no examples");
+    outcome(2, &["v/labels/0.txt", "v/labels/1.txt", "v/labels/classes.txt"]).expect("are labels");
+    let texts = ["v/0/a.txt", "v/0/b.txt", "v/0/c.txt", "v/1/d.txt", "v/1/e.txt"];
+    assert_refused(outcome(2, &texts), "over 1%");
+}
+
+#[test]
+fn class_may_be_named_train() {
+    let files = named(&["v/bus/1.jpg", "v/train/2.jpg", "v/train/3.jpg"]);
+    let outcome = Project::new(&files, "from: v, metric: accuracy").predict("1");
+    assert_eq!(outcome.expect("succeeds").column("y_true"), ["bus", "train", "train"]);
 }

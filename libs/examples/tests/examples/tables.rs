@@ -246,3 +246,27 @@ fn minus_one_is_no_label_only_in_a_class_label() {
         }
     }
 }
+
+#[test]
+fn split_column_takes_precedence_over_the_names_of_files() {
+    let files = [
+        ("t/train.csv", "x,split\n1,train\n"),
+        ("t/test.csv", "x,split\n2,test\n3,hard\n"),
+        ("t/extra.csv", "x,split\n4,test\n"),
+    ];
+    let ids = |split: &str| {
+        let project = Project::new(&files, &format!("from: t, id: x, where: {{ split: {split} }}"));
+        project.predict("1").expect(split).column("id")
+    };
+    assert_eq!(ids("test"), ["4", "2"]);
+    assert_eq!(ids("hard"), ["3"]);
+}
+
+#[test]
+fn sidecar_is_no_split_and_a_longer_name_selects_no_other_split() {
+    let files =
+        [("t/test_a.csv", "x\n1\n"), ("t/test_b.csv", "x\n2\n"), ("t/train_ids.txt", "3\n")];
+    let outcome = |keys: &str| Project::new(&files, &format!("from: t, id: x{keys}")).predict("1");
+    assert_eq!(outcome("").expect("succeeds").column("id"), ["1", "2"]);
+    assert_refused(outcome(", where: { split: test_a }"), "has no column `split`");
+}

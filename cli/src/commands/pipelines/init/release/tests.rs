@@ -262,3 +262,16 @@ fn metadata_file_is_the_table_of_its_folder() {
     let data = described(&files, "d", &args).expect("fits");
     assert_eq!((&*data.examples.from, &*columns(&data).files["file_name"]), (table.0, "d"));
 }
+
+#[test]
+fn label_that_names_a_chat_is_its_last_message() {
+    let chat = |answer: &str| {
+        let question = r#"{"role": "user", "content": "Q"}"#;
+        format!(r#"{{"messages": [{question}, {{"role": "assistant", "content": "{answer}"}}]}}"#)
+    };
+    let rows = ["yes", "no"].map(chat).join("\n");
+    let args = flags(Some("messages"), "accuracy");
+    let data = described(&[("t.jsonl", rows.as_str())], "t.jsonl", &args).expect("fits");
+    assert_eq!(columns(&data).label.as_deref(), Some("messages[-1]"));
+    assert_eq!(columns(&data).id, ExampleId::Hash(vec!["messages".to_owned()]));
+}

@@ -38,12 +38,12 @@ impl TestSource {
         };
         let flagged = filter.iter().find_map(|it| it.strip_prefix(SPLIT_COLUMN)?.strip_prefix('='));
         let part = match (flagged, splits.plain_test()) {
-            (Some(split), _) => return Ok(self.with_split(split)),
-            (None, Some((_, parts))) if parts.len() == 1 => parts.concat(),
+            (Some(split), _) if of_tables.is_some() => return Ok(self.with_split(split)),
+            (_, Some((_, parts))) if parts.len() == 1 => parts.concat(),
             (None, Some((split, _))) if of_tables.is_some() => {
                 return Ok(self.with_split(split));
             }
-            (None, _) => choose(&self.from, &splits.held_out())?,
+            _ => choose(&self.from, &splits.held_out())?,
         };
         self.enter(&part);
         self.select_test((label, filter), choose)

@@ -1,0 +1,62 @@
+//! Chooses the tables of a folder that are the test.
+
+use runyard_checks::{DataFile, list_data_files};
+use runyard_pipeline::ExampleColumns;
+use runyard_tables::{FileKind, Splits, is_hidden_or_auxiliary, split_of_name};
+
+use super::rows::read_rows;
+use crate::error::ExamplesError;
+use crate::reader::ExampleReader;
+
+/// The key of `where` that also selects files by their names, as in `test-00000-of-00002.parquet`.
+pub const SPLIT_COLUMN: &str = "split";
+
+/// Returns the files to read, each with its path from the working directory. If their names settle
+/// `where: { split }`, removes that from `settings`. A column of that name takes precedence.
+pub(super) fn select(
+    reader: &ExampleReader<'_>,
+    settings: &mut ExampleColumns,
+) -> Result<Vec<(DataFile, String)>, ExamplesError> {
+    let from = &reader.examples.from;
+    let path = reader.require(from)?;
+    let with_path = |file: &DataFile| {
+        let shown = if path.is_dir() { format!("{from}/{}", file.name) } else { from.clone() };
+        (file.clone(), shown)
+    };
+    let mut files = list_data_files(&path)?;
+    files.retain(|file| !path.is_dir() || !is_hidden_or_auxiliary(&file.name));
+    let all = files.iter().map(with_path).collect();
+
+    let is_table = |name: &str| FileKind::of_path(name).may_be_table();
+    let names = files.iter().map(|file| file.name.as_str());
+    let tables: Vec<&str> = names.filter(|name| is_table(name)).collect();
+    let splits = Splits::of_tables(&tables);
+    let wanted = match (settings.filter.get(SPLIT_COLUMN), &splits) {
+        // A value such as `test_hard` must not select `test_easy.csv`.
+        (Some(value), _) if value.chars().all(char::is_alphabetic) => split_of_name(value),
+        (None, Some(splits)) => {
+            let remedy = ", or select its files, as in `where: { split: test }`";
+            return Err(ExamplesError::several_splits(from, splits, remedy));
+        }
+        _ => None,
+    };
+
+    let split_of = |name: &str| match &splits {
+        Some(splits) if is_table(name) => splits.split_of(name),
+        _ => name.rsplit('/').find_map(split_of_name),
+    };
+    let named = files.iter().filter(|file| wanted.is_some() && split_of(&file.name) == wanted);
+    let named: Vec<_> = named.map(with_path).collect();
+    let mut has_column = false;
+    for (file, shown) in &named {
+        read_rows((file, shown), None, &mut |_, cells| {
+            has_column |= cells.iter().any(|cell| cell.column == SPLIT_COLUMN);
+            Ok(())
+        })?;
+    }
+    if has_column || named.is_empty() {
+        return Ok(all);
+    }
+    settings.filter.remove(SPLIT_COLUMN);
+    Ok(named)
+}
