@@ -9,10 +9,10 @@ use runyard_blobs::tree::FileEntry;
 use runyard_leader::content_key::test_file_patterns;
 use runyard_leader::preparation::pinned_objects;
 use runyard_leader::stage_spec::include_patterns;
-use runyard_pipeline::{IncludeFilter, Input, Stage};
+use runyard_pipeline::{ExampleLayout, IncludeFilter, Input, Stage};
 use runyard_state::State;
 use runyard_state::entity::{ResolvedSource, Run, TaskState};
-use runyard_tables::TableFormat;
+use runyard_tables::{Splits, TableFormat, split_of_name};
 use runyard_types::{Digest, OpenedFiles, StageName};
 use serde::{Deserialize, Serialize};
 
@@ -267,6 +267,13 @@ impl Lister<'_> {
         };
         files.retain(|key, file| from.is_some() || may_be_test(key, file));
         test.extend(files);
+        if let Some(ExampleLayout::Rows(columns)) =
+            evaluation.examples.as_ref().map(|it| &it.layout)
+            && let Some(split) = columns.filter.get("split")
+        {
+            let others = tables_of_other_splits(test.keys().map(|(at, _)| at.as_str()), split);
+            test.retain(|(at, _), _| !others.contains(at));
+        }
         (test, with_lenders(inputs.run, sources.into_iter()))
     }
 
@@ -331,6 +338,18 @@ impl Lister<'_> {
     }
 }
 
+/// Returns the tables that `where: { split }` leaves out by their names.
+fn tables_of_other_splits<'a>(
+    locations: impl Iterator<Item = &'a str>,
+    split: &str,
+) -> BTreeSet<String> {
+    let tables: Vec<&str> = locations.filter(|it| TableFormat::of_path(it).is_some()).collect();
+    let (Some(splits), Some(wanted)) = (Splits::of_tables(&tables), split_of_name(split)) else {
+        return BTreeSet::new();
+    };
+    tables.into_iter().filter(|it| splits.split_of(it) != Some(wanted)).map(str::to_owned).collect()
+}
+
 fn locate<'a>(source: &str, files: impl Iterator<Item = &'a FileEntry>) -> LocatedFiles {
     let located =
         |file: &FileEntry| ((location(source, file.path.as_str()), file.chunks.id), file.clone());
@@ -354,6 +373,16 @@ fn location(source: &str, path: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn tables_of_other_splits_are_not_the_test() {
+        let others = |locations: &str| tables_of_other_splits(locations.split(' '), "test");
+        assert_eq!(
+            others("d/test-0.csv d/train-0.csv d/1.jpg"),
+            ["d/train-0.csv".to_owned()].into()
+        );
+        assert!(others("d/all.csv").is_empty());
+    }
 
     #[test]
     fn file_has_one_location_through_every_source() {

@@ -87,6 +87,8 @@ fn only_selected_rows_are_the_test_and_a_bad_table_is_named() {
     let training = |rows| table("x,split", rows, |it| format!("{it},train"));
     let settings = TestColumns { id: None, filter: [("split".into(), "test".into())].into() };
 
+    let selected_by_name = table("x", 0..50, |it| it.to_string());
+    assert_eq!(copied(&[selected_by_name, training(0..200)], &settings), Some(50));
     assert_eq!(copied(&[all.clone(), training(50..200)], &settings), None);
     let files = [all, ("bad.parquet".into(), b"no".to_vec()), training(0..200)];
     assert_eq!(copied(&files, &settings), Some(50));

@@ -279,7 +279,9 @@ impl RowSink for RowHasher<'_> {
     }
 
     fn end_row(&mut self) -> Result<(), Stop> {
-        if self.row.hash != 0 && self.row.passed_filters == self.filter.len() {
+        // A table without such a column was selected by its name.
+        let filter_count = self.columns.iter().filter(|it| it.required.is_some()).count();
+        if self.row.hash != 0 && self.row.passed_filters == filter_count {
             (self.on_row)(self.row.hash);
         }
         self.rows_left = self.rows_left.checked_sub(1).ok_or(Stop)?;
