@@ -14,7 +14,7 @@ use super::rows::{Column, Rows};
 pub(super) enum LabelKind {
     /// Numbers or booleans. They are compared by value, and `NA` or `None` is a missing value.
     Numbers,
-    /// Words, codes or objects. They are compared as written, and `NA`, `nan` or `None` is a class.
+    /// Words, codes or objects. They are compared as written, and `NA` or `None` is a class.
     Text,
     Lists(ListKind),
 }
@@ -75,7 +75,7 @@ impl LabelKind {
 pub(crate) fn class_index(text: &str, classes: &[String]) -> Option<usize> {
     let cell = Cell::new(CellKind::Untyped, text);
     let mut labels =
-        [LabelKind::Numbers, LabelKind::Text].into_iter().filter_map(|kind| kind.label(cell));
+        [LabelKind::Numbers, LabelKind::Text].into_iter().map(|kind| kind.class_label(cell));
     labels.find_map(|label| classes.binary_search_by(|class| class.as_str().cmp(&label)).ok())
 }
 
@@ -136,9 +136,10 @@ pub(super) fn number_label(cell: Cell<'_>) -> Cow<'_, str> {
     }
 }
 
-/// Returns the label of a cell among words, where `nan` can be a class, such as a language's code.
+/// Returns the label of a cell among words, where the string `nan` is a class, such as a language's code.
+/// In CSV it is what Python writes for a missing value.
 fn word_label(cell: Cell<'_>) -> Option<Cow<'_, str>> {
-    let is_word = cell.kind != CellKind::Number && cell.trimmed() == "nan";
+    let is_word = cell.kind == CellKind::Text && cell.trimmed() == "nan";
     if is_word { Some("nan".into()) } else { text_label(cell) }
 }
 
@@ -176,14 +177,14 @@ mod tests {
         ];
         for kind in [LabelKind::Numbers, LabelKind::Text] {
             assert!(cells.iter().all(|cell| kind.label(*cell).as_deref() == Some("7")), "{kind:?}");
-            assert_eq!(kind.label(Cell::new(CellKind::Untyped, "NaN")), None);
+            assert_eq!(kind.label(Cell::new(CellKind::Untyped, "nan")), None);
             assert_eq!(kind.label(Cell::new(CellKind::Text, "cat")).as_deref(), Some("cat"));
         }
     }
 
     #[test]
     fn nan_is_a_class_only_among_words() {
-        let word = Cell::new(CellKind::Untyped, "nan");
+        let word = Cell::new(CellKind::Text, "nan");
         assert_eq!(LabelKind::Text.label(word).as_deref(), Some("nan"));
         assert!(LabelKind::Text.has_label(word) && !LabelKind::Numbers.has_label(word));
         assert!(!LabelKind::Text.has_label(Cell::new(CellKind::Number, "nan")));

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::cell::{Cell, CellKind};
 use super::options::ResultsOptions;
 use super::raw::{ColumnHint, RawTable};
 
@@ -37,10 +38,23 @@ pub(super) fn take_times(raw: &mut RawTable, options: &ResultsOptions) {
     }
 }
 
+/// Makes the label `nan` a string, and so a class. The runner writes no missing value in that way.
+fn mark_nan_as_word(raw: &mut RawTable) {
+    for name in ["y_true", "y_pred", "target_hash"] {
+        if let Some(cells) = raw.columns.get_mut(name)
+            && cells.entries().any(|cell| cell.text == "nan")
+        {
+            let word = Cell::new(CellKind::Text, "nan");
+            *cells = cells.iter().map(|it| if it.text == "nan" { word } else { it }).collect();
+        }
+    }
+}
+
 /// Keeps the display columns from becoming metrics. Returns the number of retried rows, and of their bursts.
 pub(super) fn mark_display_columns(tables: &mut [RawTable]) -> (usize, usize) {
     let mut bursts = Vec::new();
     for raw in tables {
+        mark_nan_as_word(raw);
         let names = raw.columns.keys().filter(|name| is_display_column(name));
         raw.hints.extend(names.map(|name| (name.clone(), ColumnHint::Metadata)));
         if let Some(cells) = raw.columns.get(RETRIED_COLUMN) {

@@ -235,3 +235,16 @@ fn times_change_only_the_results_of_a_gate_that_reads_them() {
     let scored = "id,correct,latency_ms,runyard.latency_ms\na,1,7.5,9.5\n";
     assert_eq!(read(scored, true).digest(), named);
 }
+
+#[test]
+fn nan_is_a_class_only_in_the_runners_csv() {
+    let rows = "id,y_true,y_pred\na,nan,nan\nb,eng,nan\nc,eng,eng\n";
+    let is_class = |files: &[(&str, &[u8])]| {
+        let Ok(Results::Rows(table)) = parse(files, &ResultsOptions::default()) else {
+            return false;
+        };
+        table.notes().warnings.iter().any(|it| it.contains("is read as a class"))
+    };
+    let files = [("rows.csv", rows.as_bytes()), ("columns.sha256", b"ab  age\n".as_slice())];
+    assert!(is_class(&files) && !is_class(&files[..1]));
+}
