@@ -63,6 +63,46 @@ fn champion_is_judged_on_todays_images_even_if_git_ignores_them() {
     assert!(cli("gate diff toy-3").exits(0).stdout.contains("small/10.jpg"));
 }
 
+#[test]
+fn latency_check_works_in_the_pipeline_that_init_writes_for_chats() {
+    let (cluster, dir) = (Cluster::shared(BINARY), tempfile::tempdir().expect("a directory"));
+    let code = dir.path().join("code");
+    let cli = |line: &str| {
+        let mut command = cluster.command(&code, &Vec::from_iter(line.split(' ')));
+        command.env("XDG_DATA_HOME", dir.path().join("data")).env("TMPDIR", dir.path());
+        command.env_remove("VIRTUAL_ENV").env_remove("CONDA_PREFIX");
+        CliOutput::new(line.into(), command.output().expect("the binary starts"))
+    };
+    let chat = |number: u32| {
+        let class = if number >= 200 { "large" } else { "small" };
+        let question = format!(r#"{{"role": "user", "content": "{number}"}}"#);
+        format!(r#"{{"messages": [{question}, {{"role": "assistant", "content": "{class}"}}]}}"#)
+    };
+    let chats = (0..400).map(chat).collect::<Vec<_>>().join("\n");
+    write_files(
+        &code,
+        &[("train.sh", TRAIN), ("recipe", "160"), ("test.jsonl", &chats), (".git/HEAD", "")],
+    );
+
+    cli("run --name toy -- sh train.sh").exits(0);
+    let flags = "--label messages --metric accuracy --bound 0.5 --margin 2pt";
+    cli(&format!("init --from-run toy-1 --test-data test.jsonl {flags}")).exits(0);
+    let file = fs_err::read_to_string(code.join("runyard.yaml")).expect("is written");
+    let check = "checks: { speed: { metric: latency_ms, stat: p95, max: 60000 }, ";
+    let script =
+        PREDICT.replace("open(example['path']).read()", "example['messages'][-1]['content']");
+    write_files(
+        &code,
+        &[("runyard.yaml", &file.replace("checks: { ", check)), ("runyard_eval.py", &script)],
+    );
+    cli("run --timeout 2m").exits(0);
+
+    write_files(&code, &[("recipe", "200")]);
+    cli("run --timeout 2m").exits(0);
+    let shown = cli("gate show toy-3").stdout;
+    assert!(shown.contains("speed") && shown.contains("10.00 pt"), "{shown}");
+}
+
 /// The model is the list of classes that it knows, and its limit.
 const NAMED_CLASSES: &str = r#"
 version: 3

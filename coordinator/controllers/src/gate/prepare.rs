@@ -4,7 +4,6 @@
 
 use runyard_blobs::BlobStore;
 use runyard_evaluation::gate::{BaselineEvaluation, GateSpec, Remark};
-use runyard_evaluation::results::{ResultsOptions, TIME_METRIC};
 use runyard_leader::release::{RunInState, check_first_model};
 use runyard_leader::resolve::model_version;
 use runyard_pipeline::{Against, Gate, IfNone, ModelRef};
@@ -20,7 +19,7 @@ use super::released_run::{ReleaseLookup, releasing_gate};
 use super::rows;
 use super::served::{self, ServedBaseline, ServedComparisons, ServedLookup};
 use super::server_warnings::device_warning;
-use super::settings::{gate_spec, results_options};
+use super::settings::{gate_results_options, gate_spec};
 use super::siblings::{
     check_same_test, evaluated_siblings, input_root, model_input, with_siblings,
 };
@@ -235,11 +234,9 @@ pub(super) fn prepare(
         let model = job_baseline(evaluation, found)?;
         Ok(JobAnchor { checks: anchor.checks.clone(), model, evaluation: how })
     });
-    let reads_times = stage.examples.is_some()
-        && spec.checks.iter().any(|check| check.metric.to_lowercase().contains(TIME_METRIC));
     let job = GateJob {
         spec,
-        options: ResultsOptions { reads_times, ..results_options(stage) },
+        options: gate_results_options(gate, stage),
         candidate,
         champion: job_baseline(evaluation, champion)?,
         anchors: anchors.collect::<Result<_, String>>()?,

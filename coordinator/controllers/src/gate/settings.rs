@@ -3,7 +3,7 @@
 use runyard_evaluation::gate::{
     CheckSpec, Correction, GateSpec, Goal, IfNone, Inconclusive, OnFail, SpecError,
 };
-use runyard_evaluation::results::{ErrorRows, Missing, ResultsOptions};
+use runyard_evaluation::results::{ErrorRows, Missing, ResultsOptions, TIME_METRIC};
 use runyard_pipeline as pipeline;
 use runyard_types::Name;
 
@@ -81,6 +81,16 @@ fn check_spec(
             pipeline::OnFail::Reject => OnFail::Reject,
         },
     })
+}
+
+/// Like [`results_options`], with the runner's times if a check of `gate` names them.
+pub(super) fn gate_results_options(
+    gate: &pipeline::Gate,
+    evaluation: &pipeline::Stage,
+) -> ResultsOptions {
+    let reads_times = evaluation.examples.is_some()
+        && gate.checks.values().any(|check| check.metric.to_lowercase().contains(TIME_METRIC));
+    ResultsOptions { reads_times, ..results_options(evaluation) }
 }
 
 pub(super) fn results_options(evaluation: &pipeline::Stage) -> ResultsOptions {

@@ -9,7 +9,7 @@ use runyard_types::{Digest, Name};
 use super::baseline::{Baseline, Evaluation};
 use super::job::JobRelease;
 use super::released_run::{ReleaseLookup, ReleasedRun};
-use super::settings::results_options;
+use super::settings::{gate_results_options, results_options};
 
 /// Lists the results with which `reference` was released, or says why there are none. That model has the
 /// champion's place in the comparison.
@@ -36,7 +36,7 @@ pub(super) fn champion_release(
             // These are the champion's results of today too, and must be read like those.
             return Ok(JobRelease {
                 side,
-                options: results_options(stage),
+                options: gate_results_options(gate, stage),
                 has_same_data: true,
                 since,
             });
