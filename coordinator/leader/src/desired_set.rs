@@ -276,7 +276,10 @@ fn stage_spec(
     spec.uses_entrypoint = stage.uses_entrypoint;
     spec.is_ad_hoc = stage.role() == StageRole::AdHoc;
     spec.allows_misread_inputs = run.allows_misread_inputs(task);
-    if let Some(job) = runyard_examples::ExamplesJob::of(stage) {
+    if let Some(mut job) = runyard_examples::ExamplesJob::of(stage) {
+        if let Parent::Stage { stage: name, .. } = &task.key.parent {
+            job.task_count = run.stages.get(name).map_or(0, |progress| progress.total());
+        }
         spec.examples = serde_json::to_string(&job).ok()?;
     }
     spec.image = task.image().map(ToString::to_string).unwrap_or_default();

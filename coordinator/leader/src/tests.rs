@@ -263,6 +263,22 @@ fn examples_and_their_runner_are_in_the_cache_key() {
 }
 
 #[test]
+fn examples_avoid_an_older_agent_which_cannot_parse_their_job() {
+    let mut env = submitted(&file(3, "evaluates: { m: 'file:m' }, examples: { from: v }"));
+    env.queue("p-1/a", Vec::new());
+    env.set_agent_version("n1", "0.6.0");
+    env.set_agent_version("n2", "0.7.0");
+    let queue = ready_demands(&env.state, env.state.clock.elapsed, usize::MAX).demands;
+    assert_eq!(queue[0].avoid, [(node("n1"), None)].into());
+
+    env.place("p-1/a", &["n2"]);
+    let spec = first_spec(&desired_set(&env.state, 1, 1, &node("n2")));
+    let job: serde_json::Value = serde_json::from_str(&spec.examples).expect("is JSON");
+    assert!(job.get("runner").is_none(), "release 0.6.0 requires this key");
+    assert_eq!(job["task_count"], 1);
+}
+
+#[test]
 fn stage_that_keeps_mlflows_local_store_gets_no_mlflow_address() {
     for (version, outputs, is_served) in [
         (3, "mlruns: model", true),

@@ -216,7 +216,7 @@ def main() -> None:
         runyard_rows.write_table(results / "groups.csv", list({name: None for row in table for name in row}), table)
         print("score_all(): " + ", ".join(f"{name} {value:.4g}" for name, value in table[0].items() if name != "without_group"))
     observer.check_files()
-    rows.write(results / "rows.csv", groups)
+    rows.write(results / "rows.csv", groups, settings.task_count)
     runyard_rows.write_column_digests(results / "columns.sha256", examples, script.scorer_source, observer.other_files(named, script), settings)
 
     count, retried, failed = (rows.counts[name] for name in ("id", "retried", "error"))

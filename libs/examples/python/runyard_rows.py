@@ -24,7 +24,7 @@ GROUP_COUNT = 20
 # A row shows this many of its example's columns besides the files, each cut to this length.
 SHOWN_COLUMNS_MAX = 20
 SHOWN_CHARS_MAX = 300
-# The shown columns of all rows may have this size, so that a gate can read the results of a large test.
+# The shown columns of all tasks' rows may have this size, so that a gate can read the results of a large test.
 SHOWN_BYTES_MAX = 64 << 20
 # A gate that checks `latency_ms` reads this column under that name. Any other ignores it.
 TIME_COLUMN = "runyard.latency_ms"
@@ -50,6 +50,7 @@ class Settings:
     output: str
     loads_model: bool
     unlisted_files: list[str]
+    task_count: int = 1
 
 
 @dataclass
@@ -116,10 +117,10 @@ class Rows:
         self.file.seek(0)
         return map(json.loads, self.file)
 
-    def write(self, path: Path, groups: list[str]) -> None:
+    def write(self, path: Path, groups: list[str], task_count: int) -> None:
         """Writes the table without the largest shown columns that do not fit. `groups` is empty, or has each row's."""
         names = [*self.counts, *(["jackknife_group"] if groups else [])]
-        while sum(self.shown_bytes.values()) > SHOWN_BYTES_MAX:
+        while sum(self.shown_bytes.values()) * task_count > SHOWN_BYTES_MAX:
             largest = self.shown_bytes.most_common(1)[0][0]
             print(f"the results leave out `{largest}` because of its size; `source` says where each example is")
             names.remove(largest)

@@ -19,7 +19,7 @@ use crate::reader::ExampleReader;
 pub const EXAMPLES_VARIABLE: &str = "RUNYARD_EXAMPLES";
 
 /// Increment this when the same data gives other examples, also through a change to `runyard-tables`.
-/// Such a stage must then also need an agent of that release.
+/// Then also rename `ExamplesJob::runner` in the JSON, and raise the leader's `FIRST_WITH_READER`.
 const READER_VERSION: u32 = 2;
 const RUNNER: [(&str, &str); 4] = [
     ("__main__.py", include_str!("../python/__main__.py")),
@@ -39,7 +39,12 @@ pub struct ExamplesJob {
     pub examples: Examples,
     /// If set, only this many examples are asked about.
     pub limit: Option<u32>,
+    /// The number of tasks whose results a gate reads together; 0 if unknown.
+    #[serde(default)]
+    pub task_count: u32,
     /// The runner's files by name. They come from the leader, whose version is in the cache key.
+    /// An agent with an older reader does not know the key, so it refuses the job.
+    #[serde(rename = "runner_of_reader_2", alias = "runner")]
     runner: BTreeMap<String, String>,
     /// The patterns for the snapshot's files that are part of the test; all of them if empty.
     test_patterns: Vec<String>,
@@ -70,6 +75,7 @@ impl ExamplesJob {
         let mut job = Self {
             examples: *stage.examples.clone()?,
             limit: None,
+            task_count: 0,
             runner: RUNNER.iter().map(|(name, text)| ((*name).into(), (*text).into())).collect(),
             test_patterns: stage.code.clone(),
             excluded_patterns: stage.code_exclude.clone(),
@@ -120,7 +126,11 @@ impl ExamplesJob {
         })?;
         lines.flush()?;
 
-        let settings = self.settings(folders.output, &unlisted);
+        let mut settings = self.settings(folders.output, &unlisted);
+        // The runner of release 0.6.0 refuses this key, and its leader sends no count.
+        if self.task_count > 0 {
+            settings["task_count"] = self.task_count.into();
+        }
         fs_err::write(folders.prepared.join("settings.json"), settings.to_string())?;
         for (name, text) in &self.runner {
             fs_err::write(folders.prepared.join(name), text)?;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use runyard_pipeline::Stage;
 use runyard_scheduler::{Demand, PreemptionBehavior, time_limit_ms};
-use runyard_state::entity::{ResolvedSource, Task, TaskState};
+use runyard_state::entity::{ReleaseVersion, ResolvedSource, Task, TaskState};
 use runyard_state::{State, is_trial};
 use runyard_types::{DurationMs, NodeName, PROTECTS_CACHES_LABEL, Parent, TaskKey};
 
@@ -31,6 +31,9 @@ const ASSUMED_DURATION_MS: u64 = 3_600_000;
 const RUNS_MAX: usize = 8;
 /// How often a shell that waits for its changed files is considered again.
 const CHANGES_POLL_MS: u64 = 1_000;
+
+/// The first release whose agents read `examples:` as the cache key says. Older ones refuse such a task.
+const FIRST_WITH_READER: ReleaseVersion = ReleaseVersion(0, 7, 0);
 
 /// The tasks that may be placed now.
 #[derive(Debug, Default)]
@@ -283,6 +286,11 @@ pub fn demand(state: &State, task: &Task) -> Demand {
     }
 
     let stage = stage_of(state, &task.key);
+    let mut avoid = failed_placements(task);
+    if stage.is_some_and(|stage| stage.examples.is_some()) {
+        let old = state.nodes.values().filter(|node| node.has_agent_before(FIRST_WITH_READER));
+        avoid.extend(old.map(|node| (node.name.clone(), None)));
+    }
     let (_, owner) = state.usage_account(&task.key);
     Demand {
         priority: task.queue_class(),
@@ -299,7 +307,7 @@ pub fn demand(state: &State, task: &Task) -> Demand {
         mounts: mounts.collect(),
         needs_container: task.image().is_some(),
         is_fork: is_fork_task(state, &task.key),
-        avoid: failed_placements(task),
+        avoid,
         sibling_replicas: sibling_replicas(state, &task.key),
         ..Demand::new(task.key.clone(), resources)
     }

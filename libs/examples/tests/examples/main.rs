@@ -21,6 +21,7 @@ struct Project {
     dir: TempDir,
     snapshot: Vec<String>,
     keys: String,
+    task_count: u32,
 }
 
 /// What the runner has written.
@@ -35,8 +36,8 @@ impl Project {
     /// `examples` is the content of that key's map.
     fn new(files: &[(&str, &str)], examples: &str) -> Self {
         let dir = tempfile::tempdir().expect("a directory");
-        let mut project =
-            Self { dir, snapshot: Vec::new(), keys: format!("examples: {{ {examples} }}") };
+        let keys = format!("examples: {{ {examples} }}");
+        let mut project = Self { dir, snapshot: Vec::new(), keys, task_count: 0 };
         files.iter().for_each(|(name, text)| project.write(name, text.as_bytes()));
         project
     }
@@ -66,7 +67,8 @@ impl Project {
             self.keys
         );
         let pipeline = runyard_pipeline::parse("runyard.yaml", &file).expect(&file).pipeline;
-        let job = pipeline.stage("e").and_then(ExamplesJob::of).expect("has examples");
+        let mut job = pipeline.stage("e").and_then(ExamplesJob::of).expect("has examples");
+        job.task_count = self.task_count;
 
         let [prepared, results] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
         let (work, output) = (self.dir.path(), Path::new(Examples::OUTPUT_PATH));

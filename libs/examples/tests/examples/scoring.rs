@@ -153,3 +153,15 @@ def predict(example):
     assert!(!outcome.files["rows.csv"].contains("example.x"));
     assert!(outcome.log.contains("leave out `example.x`"), "{}", outcome.log);
 }
+
+#[test]
+fn shards_share_the_limit_on_shown_columns() {
+    let text = "w".repeat(200);
+    let table = format!("x,text\n1,{text}\n");
+    let mut project = Project::new(&[("t.csv", &table)], "from: t.csv, id: x");
+    for (task_count, is_shown) in [(1, true), (1 << 20, false)] {
+        project.task_count = task_count;
+        let outcome = project.predict("1").expect("succeeds");
+        assert_eq!(outcome.files["rows.csv"].contains(&text), is_shown);
+    }
+}
