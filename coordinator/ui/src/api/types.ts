@@ -467,6 +467,7 @@ export interface CompareRunsRequest {
   to_step?: number;
   changes: boolean;
   diffs: boolean;
+  whole: boolean;
 }
 
 export interface CompareRunsResponse {
@@ -844,6 +845,7 @@ export interface ExperimentRun {
   mlflow?: MlflowRunInfo;
   columns: Record<string, string>;
   title: string;
+  shard_target?: string;
 }
 
 export interface ExtendSweepRequest {
@@ -2315,6 +2317,7 @@ export interface Series {
   points: Point[];
   label: string;
   source: string;
+  shard_task?: string;
 }
 
 export interface SetAliasRequest {
