@@ -260,3 +260,37 @@ fn dataset_on_a_share_is_searched_and_its_splits_are_different_data() {
         assert!(finding.is_none_or(|text| output.contains(text)), "{train}, {test}: {output}");
     }
 }
+
+#[test]
+fn stored_training_data_is_searched_for_a_mounted_test_but_not_for_a_mounted_model() {
+    let cluster = Cluster::shared(BINARY);
+    let code = cluster.folder("code");
+    let share = tempfile::tempdir_in(cluster.hold().named_in("HOLD")).expect("a directory");
+    let table = |rows: std::ops::Range<u32>| {
+        format!("x,label\n{}", rows.map(|x| format!("{x},a\n")).collect::<String>())
+    };
+    let (test, scores) = (table(0..50), r#"{"loss": 1}"#);
+    write_files(share.path(), &[("test/a.csv", &test), ("cache/models--a--b/blobs/1f", "blob")]);
+    write_files(share.path(), &[("base/model.safetensors", "w"), ("base/eval.json", scores)]);
+    write_files(&code, &[("labels.json", "[1]"), ("none", "")]);
+    write_files(&code, &[("apart/a.csv", &table(50..200)), ("apart/test/a.csv", &test)]);
+    write_files(&code, &[("more/a.csv", &table(30..200)), ("copy/b.csv", &test)]);
+    write_files(&code, &[("own/blob", "blob"), ("own/scores.json", scores)]);
+
+    for (train, mount, finding) in [
+        ("apart", "test", None),
+        ("more", "test", Some("20 of the test's 50 rows, as in more/a.csv")),
+        ("copy", "test", Some("a copy of the test, copy/b.csv")),
+        ("own", "cache", None),
+        ("own", "base", None),
+    ] {
+        let pipeline = PIPELINE
+            .replace("name: fit", "name: mounted")
+            .replace(r#"{ from: "dataset://all@1", include: train/ }"#, &format!("'file:{train}'"))
+            .replace("TEST_DATA", &format!("'mount:{}/{mount}'", share.path().display()));
+        write_files(&code, &[("runyard.yaml", &pipeline)]);
+        let exit_code = if finding.is_some() { WAITS } else { 0 };
+        let output = cluster.cli(&code, &["run", "--wait"]).exits(exit_code).to_string();
+        assert!(finding.is_none_or(|text| output.contains(text)), "{train}, {mount}: {output}");
+    }
+}

@@ -19,7 +19,7 @@ use runyard_state::entity::{ResolvedInput, Run, Task};
 use runyard_types::{Cause, StageName};
 
 use self::comparison::{Leak, LeakKind, find_leaks};
-pub(crate) use self::file_roles::{FileRole, is_held_out, role_of};
+pub(crate) use self::file_roles::{FileRole, is_held_out, is_hub_cache, is_weights, role_of};
 use self::inputs::RunInputs;
 pub(crate) use self::training_reads::{HostData, HostPath, LocatedFiles, ReadFiles, read_files};
 

@@ -22,7 +22,7 @@ use runyard_types::{Digest, ProjectName};
 use tonic::Status;
 
 use self::archive::archive_stem;
-use self::ask_nodes::copies_on_host;
+use self::ask_nodes::{copies_of_host_test, copies_on_host};
 use self::search::SearchJob;
 pub(super) use self::search::{SearchAnswer, search};
 use self::test_files::TestFiles;
@@ -58,9 +58,9 @@ pub(super) async fn find(
         let found = files.training.iter().find_map(|read| copied_files(&test, read.keys()));
         (found.or_else(|| copied_objects(&files)), files)
     };
-    let (mut found, ReadFiles { test, training, on_hosts, mut unlisted, .. }) =
+    let (mut found, ReadFiles { test, training, on_hosts, test_host, mut unlisted, .. }) =
         read_store(&ctx.store, list).await?;
-    let is_test_on_host = on_hosts.iter().any(|data| !data.test_mounts.is_empty());
+    let is_test_on_host = test_host.is_some();
     if found.is_none() && test.is_empty() && !is_test_on_host && evaluation.examples.is_none() {
         return Ok(None);
     }
@@ -68,6 +68,11 @@ pub(super) async fn find(
         if found.is_none() && !test.is_empty() {
             let job = test_job(&test, evaluation, &mut unlisted);
             found = copies_in_store(ctx, &current.run.project, job, read, &mut unlisted).await?;
+        }
+        if let (None, Some(host)) = (&found, &test_host) {
+            let (job, _) = test_job(&LocatedFiles::new(), evaluation, &mut unlisted);
+            found =
+                Box::pin(copies_of_host_test(ctx, current, job, host, read, &mut unlisted)).await?;
         }
     }
     for data in &on_hosts {
@@ -139,8 +144,24 @@ fn test_job(
         }
     }
     let (test, columns) = (TestFiles::of(test), test_columns(evaluation));
-    let (stored, paths, test_mounts, test_paths) = Default::default();
-    (SearchJob { test, test_tables, columns, stored, paths, test_mounts, test_paths }, contents)
+    (SearchJob { test, test_tables, columns, ..SearchJob::default() }, contents)
+}
+
+/// Adds the archives of `training` to the job, after its tables if the test has any. Returns their contents.
+fn add_stored(job: &mut SearchJob, training: &LocatedFiles, has_rows: bool) -> Vec<ContentRef> {
+    let mut contents = Vec::new();
+    for is_archive in [false, true] {
+        for ((location, _), file) in training {
+            let path = file.path.as_str();
+            if archive_stem(path).is_some() == is_archive
+                && (is_archive || has_rows && is_table(path))
+            {
+                job.stored.push((location.clone(), path.to_owned(), file.size));
+                contents.push(file.chunks);
+            }
+        }
+    }
+    contents
 }
 
 fn is_table(path: &str) -> bool {
@@ -154,30 +175,25 @@ async fn copies_in_store(
     training: &LocatedFiles,
     unlisted: &mut BTreeSet<String>,
 ) -> Result<Option<Finding>, Status> {
-    for is_archive in [false, true] {
-        for ((location, _), file) in training {
-            let path = file.path.as_str();
-            let has_rows = !job.test_tables.is_empty() && is_table(path);
-            if archive_stem(path).is_some() == is_archive && (is_archive || has_rows) {
-                job.stored.push((location.clone(), path.to_owned(), file.size));
-                contents.push(file.chunks);
-            }
-        }
-    }
+    let has_rows = !job.test_tables.is_empty();
+    contents.extend(add_stored(&mut job, training, has_rows));
     if job.stored.is_empty() {
         return Ok(None);
     }
 
     let (header, awaits_store) = (job_header(&job, contents.len()), AtomicBool::new(false));
     let input = stream_files(&ctx.store, project, header, contents, &awaits_store);
-    let (found, left_out) = match find_copies_in_child(&ctx.identity.executable, input).await {
-        Ok(answer) => answer,
-        Err(_) if awaits_store.load(Ordering::Relaxed) => return Err(store_unavailable()),
-        Err(reason) => {
-            tracing::warn!(%project, reason, "failed to search a training's data for a test");
-            (None, ["tables and archives (the coordinator's log has the cause)".to_owned()].into())
-        }
-    };
+    let SearchAnswer { found, left_out, .. } =
+        match find_copies_in_child(&ctx.identity.executable, input).await {
+            Ok(answer) => answer,
+            Err(_) if awaits_store.load(Ordering::Relaxed) => return Err(store_unavailable()),
+            Err(reason) => {
+                tracing::warn!(%project, reason, "failed to search a training's data for a test");
+                unlisted
+                    .insert("tables and archives (the coordinator's log has the cause)".to_owned());
+                return Ok(None);
+            }
+        };
     unlisted.extend(left_out);
     Ok(found)
 }

@@ -48,6 +48,16 @@ pub(crate) fn is_held_out(name: &str) -> bool {
         .any(|word| has_word(HELD_OUT_WORDS, word))
 }
 
+pub(crate) fn is_weights(path: &str) -> bool {
+    let extension = path.rsplit('.').next().unwrap_or_default();
+    has_word("ckpt gguf onnx pth safetensors", extension) || path.contains("pytorch_model")
+}
+
+/// Returns whether a path leads into a repository of a Hugging Face cache.
+pub(crate) fn is_hub_cache(path: &str) -> bool {
+    path.split('/').any(|name| name.starts_with("models--") || name.starts_with("datasets--"))
+}
+
 fn has_word(words: &str, word: &str) -> bool {
     words.split(' ').any(|candidate| candidate.eq_ignore_ascii_case(word))
 }

@@ -33,6 +33,8 @@ pub(crate) struct ReadFiles {
     /// the rows that one stage passes to the next would look like rows that repeat by chance.
     pub(crate) training: Vec<LocatedFiles>,
     pub(crate) on_hosts: Vec<HostData>,
+    /// The evaluation with the paths of all `on_hosts`, if its mounts are to be compared with `training`.
+    pub(crate) test_host: Option<HostData>,
     /// The files of the test, and the objects that the training streams, by location and ETag or hash.
     pub(crate) test_objects: Vec<(String, Digest)>,
     pub(crate) streamed: Vec<(String, Digest)>,
@@ -92,11 +94,6 @@ pub(crate) fn read_files(
     }
 
     let Lister { mut found, test_mounts, .. } = lister;
-    let mut stored = training.iter().flat_map(LocatedFiles::values);
-    if !test_mounts.is_empty() && stored.any(|it| role_of(it.path.as_str()) == FileRole::Examples) {
-        found.unlisted.insert("the stored training data (the test is on a host)".to_owned());
-    }
-
     let test_paths: Vec<_> =
         host_paths(inputs, evaluation).into_values().map(|it| it.root).collect();
     let (stages, mut streamed_sizes) = (run.pipeline.user_stages(), BTreeSet::<u64>::new());
@@ -117,6 +114,13 @@ pub(crate) fn read_files(
                 test_paths,
             });
         }
+    }
+
+    // A fork chooses its training data too, and so could probe the test with it.
+    if !test_mounts.is_empty() && !run.policy.is_fork() {
+        let paths = found.on_hosts.iter().flat_map(|data| data.paths.clone()).collect();
+        let stage = evaluation.name.clone();
+        found.test_host = Some(HostData { stage, paths, test_mounts, test_paths });
     }
 
     // A stored file gets the ETag that a bucket would give it.

@@ -1,4 +1,4 @@
-//! Has an agent search a training's host data for the test. The test goes to the data, which stays.
+//! Has an agent search for the test, if it or the training data is on a host. The stored side goes there.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,16 +12,18 @@ use runyard_proto::agent::{SurveyRequest, to_agent};
 use runyard_types::{Digest, NodeName, ProjectName, StageName, decode};
 use tonic::Status;
 
-use super::Finding;
 use super::search::{SearchAnswer, SearchJob};
+use super::{Finding, add_stored};
 use crate::context::ControllerContext;
 use crate::gate::earlier_runs::LoadedRun;
 use crate::gate::job::job_header;
 use crate::gate::rows::read_store;
-use crate::leaks::HostData;
+use crate::leaks::{HostData, LocatedFiles};
 
 /// How long a searching agent may send no report.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
+/// Limit on the training data that a node downloads for one search.
+const SENT_BYTES_MAX: u64 = 16 << 30;
 
 /// If a node answers, replaces the notes about `data` in `unlisted` by what that node left out. Fails if
 /// a search is interrupted, so that the gate repeats it.
@@ -32,18 +34,65 @@ pub(super) async fn copies_on_host(
     data: &HostData,
     unlisted: &mut BTreeSet<String>,
 ) -> Result<Option<Finding>, Status> {
+    let Some(answer) = send(ctx, current, &mut job, contents, data).await? else { return Ok(None) };
+    unlisted.retain(|note| !data.paths.contains_key(note) && !data.test_mounts.contains_key(note));
+    unlisted.extend(answer.left_out);
+    Ok(answer.found)
+}
+
+/// Compares stored `training` data with the test in the mounts of `host`. It first sends only the files'
+/// IDs, so that a node downloads nothing for a mount without a test.
+pub(super) async fn copies_of_host_test(
+    ctx: &ControllerContext,
+    current: &LoadedRun,
+    mut job: SearchJob,
+    host: &HostData,
+    training: &LocatedFiles,
+    unlisted: &mut BTreeSet<String>,
+) -> Result<Option<Finding>, Status> {
+    if training.is_empty() {
+        return Ok(None);
+    }
+    job.stored_ids = training.keys().cloned().collect();
+    let mut answer = send(ctx, current, &mut job, Vec::new(), host).await?;
+    if let Some(SearchAnswer { found: None, has_test: true, has_test_rows, .. }) = answer {
+        let mut contents = add_stored(&mut job, training, has_test_rows);
+        let mut bytes: u64 = contents.iter().map(|content| content.size).sum();
+        while bytes > SENT_BYTES_MAX
+            && let Some(((location, _, size), _)) = job.stored.pop().zip(contents.pop())
+        {
+            bytes -= size;
+            unlisted.insert(format!("{location} (too large)"));
+        }
+        if !contents.is_empty() {
+            answer = send(ctx, current, &mut job, contents, host).await?;
+        }
+    }
+
+    let Some(answer) = answer else {
+        unlisted.insert("the stored training data (no node compared it with the test)".to_owned());
+        return Ok(None);
+    };
+    unlisted.retain(|note| !host.test_mounts.contains_key(note));
+    unlisted.extend(answer.left_out);
+    Ok(answer.found)
+}
+
+async fn send(
+    ctx: &ControllerContext,
+    current: &LoadedRun,
+    job: &mut SearchJob,
+    contents: Vec<ContentRef>,
+    data: &HostData,
+) -> Result<Option<SearchAnswer>, Status> {
     (job.paths, job.test_paths) = (data.paths.values().cloned().collect(), data.test_paths.clone());
     job.test_mounts = data.test_mounts.values().cloned().collect();
-    let Ok(header) = job_header(&job, contents.len()) else { return Ok(None) };
+    let Ok(header) = job_header(&*job, contents.len()) else { return Ok(None) };
 
     let (project, _guard) = (current.run.project.clone(), ctx.store.guard_against_collection());
     let put = move |store: &BlobStore| put_job(store, &project, header, &contents);
     let Some(root) = read_store(&ctx.store, put).await? else { return Ok(None) };
-    let asking = Box::pin(ask(ctx, current, &data.stage, root));
-    let Some((found, left_out)) = asking.await? else { return Ok(None) };
-    unlisted.retain(|note| !data.paths.contains_key(note) && !data.test_mounts.contains_key(note));
-    unlisted.extend(left_out);
-    Ok(found)
+    Box::pin(ask(ctx, current, &data.stage, root)).await
 }
 
 /// Stores the child's input as a tree of numbered parts.

@@ -1,6 +1,6 @@
 //! Searches a training's files for a test, in the gate's child process. Only the test is kept in memory.
 //!
-//! On the leader the files follow the test in the child's input. On a node they are the host's.
+//! Stored files follow the job in the child's input. On a node, either side may be the host's.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -23,7 +23,7 @@ use super::archive::{archive_stem, for_each_member};
 use super::test_files::TestFiles;
 use super::{Finding, TEST_TABLE_BYTES_MAX, file_finding};
 use crate::gate::job::{read_exactly, read_job};
-use crate::leaks::{FileRole, HostPath, is_held_out, role_of};
+use crate::leaks::{FileRole, HostPath, is_held_out, is_hub_cache, is_weights, role_of};
 
 /// Limit on the files that are listed on a host, so that the list fits in the child's memory.
 const FILES_MAX: usize = 5_000_000;
@@ -44,13 +44,15 @@ pub(super) type JobFile = (String, String, u64);
 type HostFiles = BTreeMap<String, (String, u64)>;
 
 /// The contents of `test_tables` and then of `stored` follow it in the child's input.
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 pub(super) struct SearchJob {
     pub(super) test: TestFiles,
     pub(super) test_tables: Vec<JobFile>,
     pub(super) columns: TestColumns,
     /// The training's tables, and then its archives.
     pub(super) stored: Vec<JobFile>,
+    /// All of the training's stored files, if they are searched on the test's node instead of `paths`.
+    pub(super) stored_ids: BTreeMap<String, Digest>,
     /// What the training has read on its host.
     pub(super) paths: Vec<HostPath>,
     /// The evaluation's mounts, which hold further files of the test.
@@ -59,14 +61,24 @@ pub(super) struct SearchJob {
     pub(super) test_paths: Vec<String>,
 }
 
-/// The copies, and what was left out.
-pub(in crate::gate) type SearchAnswer = (Option<Finding>, BTreeSet<String>);
+#[derive(Serialize, Deserialize)]
+pub(in crate::gate) struct SearchAnswer {
+    pub(super) found: Option<Finding>,
+    pub(super) left_out: BTreeSet<String>,
+    pub(super) has_test: bool,
+    pub(super) has_test_rows: bool,
+}
 
-/// Fails if the job has paths, and this host has none of them.
+/// Fails if the job is for a host, and this one has none of its paths.
 pub(in crate::gate) fn search(mut input: impl Read) -> Result<SearchAnswer, String> {
     let mut job: SearchJob = read_job(&mut input)?;
     let mut unlisted = BTreeSet::new();
     let mut on_host = list_host_files(&job.paths, &job.test_paths, &mut unlisted);
+    let is_on_host = !job.paths.is_empty() && job.stored_ids.is_empty();
+    if !is_on_host {
+        // The training's paths then only show which files of a mount are no test.
+        unlisted.clear();
+    }
     let host_tables = add_host_test(&mut job, &mut on_host, &mut unlisted);
 
     let (files, rows) = (job.test.counter(), RowSearch::new(job.columns.clone()));
@@ -85,14 +97,23 @@ pub(in crate::gate) fn search(mut input: impl Read) -> Result<SearchAnswer, Stri
         search.note(location, result);
     }
 
-    let is_on_host = !job.paths.is_empty();
-    if is_on_host && !job.paths.iter().any(|path| Path::new(&path.root).exists()) {
+    let needed = if is_on_host { &job.paths } else { &job.test_mounts };
+    if !needed.is_empty() && !needed.iter().any(|path| Path::new(&path.root).exists()) {
         return Err("the node lacks the data".to_owned());
     }
     let on_host = on_host.into_iter().map(|(location, (path, size))| (location, path, size));
-    let files: Vec<JobFile> = on_host.chain(job.stored.iter().cloned()).collect();
+    let mut files: Vec<JobFile> = if is_on_host { on_host.collect() } else { job.stored.clone() };
+    let has_test = !job.test.sizes.is_empty();
+    if is_on_host && !has_test {
+        files.clear();
+    }
+    let is_test = |at: &str| job.stored_ids.get(at).is_some_and(|id| job.test.contains(at, *id));
+    for (location, id) in job.stored_ids.iter().filter(|(location, _)| !is_test(location)) {
+        search.files.add(*id, location);
+    }
 
     // Counted together, an archive and its unpacked files would look like data that repeats by chance.
+    let mut found = None;
     for is_archive in [false, true] {
         let files = files.iter().filter(|(_, path, _)| archive_stem(path).is_some() == is_archive);
         for (location, path, size) in files {
@@ -100,19 +121,23 @@ pub(in crate::gate) fn search(mut input: impl Read) -> Result<SearchAnswer, Stri
                 search.add_host_file(location, path, *size)
             } else {
                 let mut content = (&mut input).take(*size);
-                let result = search.add_stream(location, path, &mut content, 0);
+                let result = if is_test(location) {
+                    Ok(())
+                } else {
+                    search.add_stream(location, path, &mut content, 0)
+                };
                 io::copy(&mut content, &mut io::sink()).and(result)
             };
             search.note(location, result);
         }
 
         let files = file_finding(std::mem::replace(&mut search.files, job.test.counter()));
-        let found = files.or(search.rows.take_copies().map(|copies| (copies, "rows".to_owned())));
+        found = files.or(search.rows.take_copies().map(|copies| (copies, "rows".to_owned())));
         if found.is_some() {
-            return Ok((found, search.unlisted));
+            break;
         }
     }
-    Ok((None, search.unlisted))
+    Ok(SearchAnswer { found, left_out: search.unlisted, has_test, has_test_rows })
 }
 
 struct Search<'a> {
@@ -219,17 +244,17 @@ fn add_host_test(
         let is_all_held_out =
             mount.root.trim_end_matches('/').rsplit('/').next().is_some_and(is_held_out);
         let mut files = Vec::new();
-        for (location, (path, size)) in list_host_files(std::slice::from_ref(mount), &[], unlisted)
-        {
+        let listed = list_host_files(std::slice::from_ref(mount), &[], unlisted);
+        let has_model = listed.values().any(|(path, _)| is_weights(path) || is_hub_cache(path));
+        for (location, (path, size)) in listed {
             // Without `examples:`, the code may take only one split, or share a corpus with the training.
             let is_test = match &mount.examples {
                 Some(examples) => Path::new(&path).starts_with(examples),
-                None => {
-                    role_of(&path) == FileRole::Examples
-                        && (is_all_held_out
-                            || is_held_out(&path)
-                            || !training.contains_key(&location))
-                }
+                None if role_of(&path) != FileRole::Examples || is_hub_cache(&path) => false,
+                None if is_all_held_out => true,
+                // A model's own files have names such as `eval_results.json`.
+                None if has_model => path.rsplit_once('/').is_some_and(|it| is_held_out(it.0)),
+                None => is_held_out(&path) || !training.contains_key(&location),
             };
             if !is_test {
                 continue;
