@@ -925,6 +925,9 @@ pub struct Checkpoints {
     /// only the first worker's training state counts, so this worker saves only its outputs
     #[prost(bool, tag = "1022")]
     pub omits_state: bool,
+    /// with `omits_state`, the first worker's newest tree, whose files this worker leaves out; empty if there is none
+    #[prost(string, tag = "1023")]
+    pub first_part: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Python {

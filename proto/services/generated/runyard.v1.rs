@@ -2127,6 +2127,7 @@ pub struct LogRecord {
     #[prost(bool, tag = "7")]
     pub end: bool,
 }
+/// With the highest `points_max`, the request fails unless all points fit.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MetricsRequest {
     #[prost(string, tag = "1")]
@@ -2166,6 +2167,9 @@ pub struct Series {
     /// The series with the task's last value comes last.
     #[prost(string, tag = "360")]
     pub source: ::prost::alloc::string::String,
+    /// of a shard: `task` with the shard's name for its position, as in `p-1/embed\[shard=cats\]`
+    #[prost(string, optional, tag = "1100")]
+    pub shard_task: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
 pub struct Point {
@@ -3486,6 +3490,9 @@ pub struct ExperimentRun {
     /// of the pipeline run that the target is, or is a part of
     #[prost(string, tag = "310")]
     pub title: ::prost::alloc::string::String,
+    /// of a shard: `target` with the shard's name for its position, as in `p-1/embed\[shard=cats\]`
+    #[prost(string, optional, tag = "1100")]
+    pub shard_target: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MlflowRunInfo {
@@ -3532,6 +3539,9 @@ pub struct CompareRunsRequest {
     /// likewise, with the diffs of text files
     #[prost(bool, tag = "76")]
     pub diffs: bool,
+    /// fail instead of leaving out tasks, curves, MLflow runs or files, or points unless `points_max` is set
+    #[prost(bool, tag = "1100")]
+    pub whole: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CompareRunsResponse {
@@ -3551,7 +3561,7 @@ pub struct ComparedRun {
     /// what is missing and why, such as expired series
     #[prost(string, repeated, tag = "4")]
     pub notes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// those that the target's tasks logged, or an MLflow run's nested runs; at most 100
+    /// those that the target's tasks logged, or an MLflow run's nested runs; at most 100 unless `whole`
     #[prost(message, repeated, tag = "5")]
     pub mlflow_runs: ::prost::alloc::vec::Vec<ExperimentRun>,
     /// on request, for the first target of each pipeline run but the first
@@ -10735,12 +10745,17 @@ pub struct AddPredictionsRequest {
     /// how to read 01/02/2026, if the table's other dates show it
     #[prost(bool, optional, tag = "763")]
     pub is_day_first: ::core::option::Option<bool>,
-    /// with `replace`: remove the rows that would be `remaining`
+    /// with `replace`: remove the rows that would be `remaining`; from an agent: add nothing, and remove
     #[prost(bool, tag = "950")]
     pub prune: bool,
+    /// what the tables of all of the stage's tasks lack, which follow each other with their first messages
+    ///
     /// with `replace`: the `uncovered` rows count as `remaining`
     #[prost(bool, tag = "951")]
     pub whole_dates: bool,
+    /// From an agent, after `awaits_other_tasks`: ask only for `task_outputs`.
+    #[prost(bool, tag = "1050")]
+    pub lists_task_outputs: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AddPredictionsResponse {
@@ -10782,6 +10797,12 @@ pub struct AddPredictionsResponse {
     /// with `replace`: earlier tables' rows at other times of those dates, which stay
     #[prost(uint64, tag = "952")]
     pub uncovered: u64,
+    /// to an agent: the stage prunes once all of its tasks have sent their tables
+    #[prost(bool, tag = "1050")]
+    pub awaits_other_tasks: bool,
+    /// to the agent that is to prune: the roots of the other tasks' outputs
+    #[prost(string, repeated, tag = "1051")]
+    pub task_outputs: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// To list only the project's keys, leave `deployment` empty.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -10898,7 +10919,7 @@ pub struct ListReleasesRequest {
     /// model or deployment; empty for the releases of both
     #[prost(string, tag = "3")]
     pub kind: ::prost::alloc::string::String,
-    /// at most 1,000, which 0 stands for
+    /// 1,000 if 0
     #[prost(uint32, tag = "4")]
     pub limit: u32,
 }
