@@ -1,6 +1,6 @@
 //! Generates changes to single sign-on, and logins of people whose groups change.
 
-use runyard_state::entity::{Role, SsoSettings};
+use runyard_state::entity::{Role, SsoSettings, TokenKind};
 use runyard_state::{
     ChangeSso, Command, EndBrowserSession, Grant, IssueMlflowToken, OpenBrowserSession,
     RecordSsoLogin, SsoChange, State,
@@ -48,12 +48,15 @@ pub(crate) fn use_sso(state: &State, now: u64, random: &mut SimRng) -> Option<Co
             }));
         }
         (_, 10 | 11) => {
-            let token = *random.pick(&Vec::from_iter(state.tokens.values()))?;
-            let token_id = token.id.clone();
-            return Some(match token.sessions.first().filter(|_| random.chance(500)) {
-                Some(session) => {
-                    Command::EndBrowserSession(EndBrowserSession { token_id, hash: session.hash })
-                }
+            let of_users = state.tokens.values().filter(|it| it.kind == TokenKind::User);
+            let token_id = random.pick(&Vec::from_iter(of_users))?.id.clone();
+            // Few histories come here twice, so any open session is ended.
+            let open = state.tokens.values().find_map(|it| Some((&it.id, it.sessions.first()?)));
+            return Some(match open {
+                Some((id, session)) => Command::EndBrowserSession(EndBrowserSession {
+                    token_id: id.clone(),
+                    hash: session.hash,
+                }),
                 None => Command::OpenBrowserSession(OpenBrowserSession {
                     token_id,
                     hash: Digest::of(&now.to_le_bytes()),
