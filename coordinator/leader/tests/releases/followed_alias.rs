@@ -70,6 +70,16 @@ fn alias_that_is_moved_back_by_hand_holds_like_a_rollback() {
 }
 
 #[test]
+fn move_back_to_a_model_that_a_run_is_rolling_out_lets_that_rollout_finish() {
+    let mut cluster = Cluster::live();
+    cluster.upgrade_file().stall("m@2").train("second").stall("m-3/smoke").train("bad");
+
+    cluster.override_champion(2).has_pins(1).serves(1);
+
+    cluster.resume("m@2").has_live(2).has_pins(1);
+}
+
+#[test]
 fn weights_that_an_alias_has_left_by_hand_need_an_approval_without_the_pin() {
     let mut cluster = Cluster::live();
     cluster.upgrade_file().train("bad").override_champion(1).unpin("m@champion", "");

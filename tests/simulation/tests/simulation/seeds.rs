@@ -312,9 +312,12 @@ fn failure_on_staging_does_not_undo_a_rollback_in_production() {
 
 #[test]
 #[ignore = "long: replays a seed"]
-fn repeated_move_back_is_not_undone_by_the_rollout_that_follows_it() {
-    let options = SimOptions { seed: 169, steps: 15_000, ..SimOptions::default() };
-    run(options).unwrap_or_else(|broken| panic!("{broken}"));
+fn move_back_is_not_undone_by_the_rollout_that_follows_it() {
+    // A person's move, and a run, have started the rollout.
+    for seed in [169, 266] {
+        let options = SimOptions { seed, steps: 15_000, ..SimOptions::default() };
+        run(options).unwrap_or_else(|broken| panic!("{broken}"));
+    }
 }
 
 #[test]

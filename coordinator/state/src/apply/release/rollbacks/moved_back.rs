@@ -34,24 +34,21 @@ impl State {
         }
     }
 
-    /// Returns whether `rolling` follows `alias` back to an earlier version. It carries out the
-    /// rollback, and its failure would undo the move.
+    /// Returns whether `rolling` brings the weights to which `alias` has gone back, whoever started it.
+    /// It carries out the rollback, and its failure would undo the move.
     pub(in crate::apply::release) fn follows_move_back(
         &self,
         deployment: &Deployment,
         rolling: &Revision,
         alias: &ModelRef,
     ) -> bool {
-        let spec = &rolling.spec;
+        let Some(target) = self.model_at(&deployment.project, alias) else { return false };
+        let has_target = |revision: &Revision| {
+            revision.spec.models().any(|(model, root)| model == *alias && root == target.root)
+        };
         self.version_spares_rollouts_back()
-            && rolling.task.is_none()
-            && spec.model_ref() == *alias
-            && self
-                .model_at(&deployment.project, alias)
-                .is_some_and(|it| it.root == spec.model_root)
-            && deployment
-                .serving_revision()
-                .is_some_and(|it| it.spec.model_version > spec.model_version)
+            && has_target(rolling)
+            && !deployment.serving_revision().is_some_and(has_target)
     }
 
     /// Returns an objection to the weights `root` if a person has moved `alias` back from them since they
