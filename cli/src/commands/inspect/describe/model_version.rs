@@ -50,7 +50,7 @@ impl Printable for ModelVersionView {
     }
 
     fn text(&self, _options: &RenderOptions) -> Option<String> {
-        let ModelView(model, _) = &self.0;
+        let model = &self.0.0;
         let version = model.versions.first()?;
         let aliases = model.aliases.iter().filter(|alias| alias.version == version.version);
         let aliases = aliases.map(|alias| format!("{}{}", alias.name, pending_alias_suffix(alias)));
