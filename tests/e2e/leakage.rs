@@ -244,7 +244,8 @@ fn dataset_on_a_share_is_searched_and_its_splits_are_different_data() {
     write_files(share.path(), &[("train/later.csv", &table(0..50))]);
 
     let split = |include: &str| format!(r#"{{ from: "dataset://all@1", include: "{include}" }}"#);
-    let rows = "20 of the test's 50 rows, as in /";
+    // With `include:`, a stage gets a copy. Without it, the share itself is searched.
+    let rows = "20 of the test's 50 rows, as in dataset://all/more/a.csv";
     for (train, test, finding) in [
         ("train/", split("test/"), None),
         ("train/", split("train/"), Some(LEAK)),
@@ -252,8 +253,10 @@ fn dataset_on_a_share_is_searched_and_its_splits_are_different_data() {
         ("t*/**", split("test/"), None),
         ("more/", split("test/"), Some(rows)),
         ("more/", "'file:test.csv'".to_owned(), Some(rows)),
+        ("", split("test/"), Some("20 of the test's 50 rows, as in /")),
     ] {
         let pipeline = PIPELINE.replace("include: train/", &format!("include: \"{train}\""));
+        let pipeline = pipeline.replace(r#", include: """#, "");
         write_files(&code, &[("runyard.yaml", &pipeline.replace("TEST_DATA", &test))]);
         let exit_code = if finding.is_some() { WAITS } else { 0 };
         let output = cluster.cli(&code, &["run", "--wait"]).exits(exit_code).to_string();

@@ -148,10 +148,11 @@ impl Argument {
         let values = words(listed.unwrap_or_else(|| bracket("possible values")));
         let env = words(bracket("env"));
         let is_new = self.long.as_deref().is_some_and(|long| NEW_DEFAULTS.contains(&long));
-        let missing =
-            (self.default.iter().filter(|default| !is_new && *default != bracket("default")))
-                .chain(self.env.iter().filter(|name| !env.contains(&name.as_str())))
-                .chain(self.values.iter().filter(|value| !values.contains(&value.as_str())));
+        // A limit's default is kept for people; the changelog lifts it for programs.
+        let kept = bracket("default").split(" in a ").next().unwrap_or_default();
+        let missing = (self.default.iter().filter(|default| !is_new && *default != kept))
+            .chain(self.env.iter().filter(|name| !env.contains(&name.as_str())))
+            .chain(self.values.iter().filter(|value| !values.contains(&value.as_str())));
         missing
             .map(|word| format!("{header} lacks the default, variable or value `{word}`"))
             .collect()
