@@ -8,7 +8,6 @@ use std::fmt::Write;
 use scan::{EntrySpan, end_of_container, end_of_value, end_of_value_with_entries, skip_space};
 
 use crate::cell::{Cell, CellKind};
-use crate::sink::RowSink;
 
 /// The number of values for which a row has room at first.
 const ROW_CAPACITY: usize = 32;
@@ -37,8 +36,8 @@ pub struct CellBuffer {
 }
 
 impl CellBuffer {
-    pub(crate) fn for_sink(sink: &dyn RowSink) -> Self {
-        Self { keeps_key_order: sink.keeps_key_order(), ..Self::default() }
+    pub(crate) fn new(keeps_key_order: bool) -> Self {
+        Self { keeps_key_order, ..Self::default() }
     }
 }
 

@@ -88,7 +88,7 @@ fn read_records<'a>(
     let mut writer = RowWriter::new(output);
     writer.index_key = index_key;
     let mut entries = Vec::new();
-    let mut buffer = CellBuffer::for_sink(&*output.sink);
+    let mut buffer = CellBuffer::new(output.sink.keeps_key_order());
     for (index, row) in rows {
         entries.clear();
         let scanned = end_of_value_with_entries(row.0.as_bytes(), /* depth */ 0, &mut entries);
@@ -126,7 +126,7 @@ fn write_columns<'a>(
     rows: usize,
     output: &mut Output<'_>,
 ) -> Result<(), TableError> {
-    let mut buffer = CellBuffer::for_sink(&*output.sink);
+    let mut buffer = CellBuffer::new(output.sink.keeps_key_order());
     (0..rows).try_for_each(|_| {
         write_row(columns.iter_mut().filter_map(Iterator::next), &mut buffer, output)
     })
@@ -153,7 +153,7 @@ fn read_split(
     }
 
     let mut index = index.into_iter().flat_map(Json::items);
-    let mut buffer = CellBuffer::for_sink(&*output.sink);
+    let mut buffer = CellBuffer::new(output.sink.keeps_key_order());
     for row in data.items() {
         if !row.is_list() || row.items().count() != width {
             let number = output.rows + 1;
@@ -194,7 +194,7 @@ fn read_objects(
     entries: &[Entry<'_>],
     output: &mut Output<'_>,
 ) -> Result<bool, TableError> {
-    let mut buffer = CellBuffer::for_sink(&*output.sink);
+    let mut buffer = CellBuffer::new(output.sink.keeps_key_order());
     let mut is_expected =
         |name: &str, value: Json<'_>| output.sink.expects(name, value.cell(&mut buffer));
     let keys_are_columns = entries.iter().any(|(name, cells)| {

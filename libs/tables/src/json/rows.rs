@@ -17,7 +17,11 @@ pub(super) struct RowWriter {
 
 impl RowWriter {
     pub(super) fn new(output: &Output<'_>) -> Self {
-        Self { index_key: None, key: String::new(), buffer: CellBuffer::for_sink(&*output.sink) }
+        Self {
+            index_key: None,
+            key: String::new(),
+            buffer: CellBuffer::new(output.sink.keeps_key_order()),
+        }
     }
 
     /// Adds an object's entries to the current row, and ends it. `entries` are positions in `text`.
@@ -47,9 +51,9 @@ impl RowWriter {
             let cell = Json(&text[value.clone()]).cell(&mut self.buffer);
             if !output.has_cell(column) {
                 output.cell(column, cell)?;
-            } else if first_value(text, entries, name)
-                .is_none_or(|first| first.cell(&mut CellBuffer::for_sink(&*output.sink)) != cell)
-            {
+            } else if first_value(text, entries, name).is_none_or(|first| {
+                first.cell(&mut CellBuffer::new(output.sink.keeps_key_order())) != cell
+            }) {
                 return Err(TableError::in_file(format!(
                     "row {} has the key `{}` twice, with different values; write each key once",
                     output.rows,
