@@ -253,7 +253,7 @@ fn dataset_on_a_share_is_searched_and_its_splits_are_different_data() {
         ("t*/**", split("test/"), None),
         ("more/", split("test/"), Some(rows)),
         ("more/", "'file:test.csv'".to_owned(), Some(rows)),
-        ("", split("test/"), Some("20 of the test's 50 rows, as in /")),
+        ("", "'file:test.csv'".to_owned(), Some("a copy of the test, /")),
     ] {
         let pipeline = PIPELINE.replace("include: train/", &format!("include: \"{train}\""));
         let pipeline = pipeline.replace(r#", include: """#, "");
