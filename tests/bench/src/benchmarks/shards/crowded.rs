@@ -60,8 +60,10 @@ fn measure_other_project(project: &Project) -> Result<(), BenchError> {
     trivial_run()?;
     let alone = trivial_run()?;
 
-    // No node has two GPUs, so the trivial run waits for the leader, and not for a slot.
-    let unplaceable = format!("{PIPELINE}    resources: {{ gpu: 2 }}\n");
+    // No node has two GPUs, so the trivial run waits for the leader, and not for a slot. Another
+    // command keeps the shards from being cache hits.
+    let uncached = PIPELINE.replace("mkdir out", "mkdir -p out");
+    let unplaceable = format!("{uncached}    resources: {{ gpu: 2 }}\n");
     fs_err::write(project.code().join("runyard.yaml"), unplaceable)?;
     project.cli("run -d")?;
     let meanwhile = trivial_run()?;
@@ -90,6 +92,8 @@ async fn measure_two_runs(args: &Args, shards: u32) -> Result<(), BenchError> {
         project.cli("run -d")?;
         std::thread::sleep(Duration::from_secs(1));
         project.cli("run")?;
+        // The first run may still wait for a shard that the second one ran.
+        project.cli("watch shards-1")?;
         Ok::<_, BenchError>(project.shards_that_ran(1)?.len() + project.shards_that_ran(2)?.len())
     })?;
     let count = f64::from(shards);

@@ -14,6 +14,7 @@ use crate::baselines::shell;
 use crate::benchmarks::search::add_runs;
 use crate::benchmarks::shards::{output, write_shards};
 use crate::cluster::{BenchCluster, folder};
+use crate::serving::free_address;
 
 const RELEASE: &str = include_str!("release.yaml");
 /// The number of examples that each version of the model `many` is judged on.
@@ -21,6 +22,8 @@ const FEW_EXAMPLES: u32 = 100;
 const CLASSES: u32 = 10;
 /// The runs that `Project::fill` makes besides those of the model `many`.
 const OTHER_RUNS: u32 = 6;
+/// The number of last lines that are shown of an error. A failed run has some for each shard.
+const ERROR_LINES_MAX: usize = 20;
 
 /// How much a project has of everything.
 #[derive(Debug, Clone, Copy)]
@@ -52,13 +55,15 @@ impl fmt::Display for Size {
 pub(super) struct Project {
     cluster: BenchCluster,
     dir: tempfile::TempDir,
+    failure_count: usize,
 }
 
 impl Project {
     pub(super) async fn start(args: &Args, size: Size) -> Result<Self, BenchError> {
-        let (dir, cluster) = (folder(args)?, BenchCluster::start(args, 1, 4, "warn").await?);
-        let project = Self { cluster, dir };
-        // These come first, so that the runs that the round names are not archived yet.
+        let (dir, mut cluster) = (folder(args)?, BenchCluster::start(args, 0, 0, "warn").await?);
+        // Only a gateway finds a replica ready.
+        cluster.add_gateway(free_address()?, /* gpus */ 0).await?;
+        let mut project = Self { cluster, dir, failure_count: 0 };
         let cached_runs = size.runs.saturating_sub(size.versions + OTHER_RUNS);
         add_runs(&project.cluster.client().await?, cached_runs as usize).await?;
         block_in_place(|| {
@@ -68,12 +73,24 @@ impl Project {
         Ok(project)
     }
 
-    /// Runs `runyard` in the folder with the many files, and returns what it printed.
-    pub(super) fn cli(&self, words: &str) -> Result<String, BenchError> {
+    /// Runs `runyard` in the folder with the many files, and returns what it printed. A failure is
+    /// reported and counted, so that it does not hide the other commands' results.
+    pub(super) fn cli(&mut self, words: &str) -> Option<String> {
         let mut command = self.cluster.cli(&self.path("code"));
         // `evaluate` keeps its results in a temporary folder.
         command.env("TMPDIR", self.path("out"));
-        output(command, words)
+        output(command, words).map_err(|error| self.report_failure(words, &error.to_string())).ok()
+    }
+
+    pub(super) fn report_failure(&mut self, words: &str, error: &str) {
+        self.failure_count += 1;
+        let skipped = error.lines().count().saturating_sub(ERROR_LINES_MAX);
+        println!("!! failed: {words}");
+        error.lines().skip(skipped).for_each(|line| println!("     {line}"));
+    }
+
+    pub(super) fn failure_count(&self) -> usize {
+        self.failure_count
     }
 
     pub(super) fn remove_downloads(&self) -> Result<(), BenchError> {
@@ -117,18 +134,22 @@ impl Project {
         self.write("small/queued.yaml", include_str!("queued.yaml"))
     }
 
-    fn fill(&self, size: Size) -> Result<(), BenchError> {
+    fn fill(&mut self, size: Size) -> Result<(), BenchError> {
         for seed in 1..=size.versions {
-            self.cli(&format!("run -f ../small/many.yaml --stage gate -p seed={seed}"))?;
+            if self.cli(&format!("run -f ../small/many.yaml --stage gate -p seed={seed}")).is_none()
+            {
+                break;
+            }
         }
         for version in 1..=2 {
             self.write("code/files/0/0.jpg", &format!("version {version}"))?;
-            self.cli("datasets add files files")?;
-            self.cli("run --stage train")?;
-            self.cli(&format!("run -f ../small/wide.yaml -p seed={version}"))?;
+            self.cli("datasets add files files");
+            self.cli("run --stage train");
+            self.cli(&format!("run -f ../small/wide.yaml -p seed={version}"));
         }
-        self.cli("datasets add parts ../data")?;
-        self.cli("run -f ../small/sweep.yaml")?;
-        self.cli("run -f ../small/shards.yaml").map(drop)
+        self.cli("datasets add parts ../data");
+        self.cli("run -f ../small/sweep.yaml");
+        self.cli("run -f ../small/shards.yaml");
+        Ok(())
     }
 }
