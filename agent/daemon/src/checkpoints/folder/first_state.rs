@@ -1,17 +1,18 @@
 //! Keeps the first worker's training state apart from the other workers' files under `from: first`.
 //!
-//! A file is that state if the first worker has its path. So is another step of a series that both
-//! workers write, which shows in their having written one path of that shape.
+//! A file is that state if the first worker has written its path. So is another step of a series that
+//! both workers write, which shows in their having written one path of that shape. A file that the first
+//! worker only restored, after the gang changed its size, can belong to any rank.
 
 use std::collections::BTreeSet;
 
 use super::manifest::{FolderManifest, ancestors};
 use super::names::{self, FileRole, parent, path_shape};
 
-/// Removes from `part` its versions of the state, so that they are not uploaded. `first` has the paths
-/// of the first worker's files.
-pub(super) fn omit_state<'a>(part: &mut FolderManifest, first: impl Iterator<Item = &'a str>) {
-    let first: BTreeSet<&str> = first.flat_map(ancestors).collect();
+/// Removes from `part` its versions of the state in the part `first`, so that they are not uploaded.
+pub(super) fn omit_state(part: &mut FolderManifest, first: &FolderManifest) {
+    let state = first.files.keys().filter(|path| !first.copies.contains(*path));
+    let first: BTreeSet<&str> = state.flat_map(|path| ancestors(path)).collect();
     let written = part.files.keys().filter(|path| !part.copies.contains(*path));
     let entries = written.chain(part.removed.keys()).flat_map(|path| ancestors(path));
     part.shared_shapes.extend(entries.filter(|path| first.contains(path)).map(path_shape));
@@ -33,7 +34,7 @@ pub(super) fn keep_own_files(parts: &mut [(String, FolderManifest)], is_own: imp
 
     for part in others {
         // The worker may have saved its part before it knew this one of the first worker.
-        omit_state(part, first.files.keys().map(String::as_str));
+        omit_state(part, first);
         // With a directory of a later step, it would resume from another step than the first worker.
         let is_other_step =
             |dir: &str| part.shared_shapes.contains(&path_shape(dir)) && !first.dirs.contains(dir);
@@ -63,13 +64,24 @@ mod tests {
 
     #[test]
     fn worker_uploads_its_own_files_but_no_step_of_the_shared_state() {
-        let first = ["0/p.npy", "ckpt_1.pt", "last.pt", "preds_0.npy", "rows.csv"];
+        let first = part(0, "0/p.npy ckpt_1.pt last.pt preds_0.npy rows.csv");
         let mut own = part(1, "1/p.npy ckpt_2.pt last.pt preds_0.npy preds_1.npy rows.csv");
         own.copies.insert("preds_0.npy".to_owned());
         own.removed.insert("ckpt_1.pt".to_owned(), 1);
 
-        omit_state(&mut own, first.into_iter());
+        omit_state(&mut own, &first);
         assert!(own.files.keys().eq(["1/p.npy", "preds_1.npy", "rows.csv"]), "{own:?}");
+    }
+
+    #[test]
+    fn worker_keeps_its_file_that_the_first_worker_took_over_in_a_smaller_gang() {
+        let mut first = part(0, "last.pt preds_rank1.npy");
+        first.copies.insert("preds_rank1.npy".to_owned());
+        let mut parts = [first, part(1, "last.pt preds_rank1.npy")].map(|it| (String::new(), it));
+
+        keep_own_files(&mut parts, |rank| rank == 1);
+        let (_, sources) = FolderManifest::merge(&parts);
+        assert_eq!((sources["last.pt"], sources["preds_rank1.npy"]), (0, 1));
     }
 
     #[test]

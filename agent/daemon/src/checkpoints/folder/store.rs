@@ -43,21 +43,8 @@ pub(super) async fn load(
 ) -> Result<Option<StoredSnapshot>, TransferError> {
     let mut trees = Vec::new();
     let mut parts: Vec<(String, FolderManifest)> = Vec::new();
-    let scratch = worker_dir.join(SCRATCH);
-    let name = relative(MANIFEST_FILE)?;
     for root in roots {
-        // A listing has no chunk lists, which the other workers' shards would mostly account for.
-        let tree = downloader.listing(*root).await?;
-        let mut manifest_only = tree.clone();
-        manifest_only.retain_files(|path| path == MANIFEST_FILE);
-        let manifest_only = downloader.expand(manifest_only).await?;
-        // Remove the previous part's manifest, if any.
-        let _ = std::fs::remove_file(scratch.join(MANIFEST_FILE));
-        downloader.fetch_tree(&manifest_only, &name, &scratch).await?;
-        let bytes = fs_err::read(scratch.join(MANIFEST_FILE)).map_err(|source| {
-            TransferError::Io { operation: "read the checkpoint's manifest", source }
-        })?;
-        let manifest = serde_json::from_slice(&bytes).map_err(|_| malformed(*root))?;
+        let (tree, manifest) = load_part(downloader, *root, worker_dir).await?;
         parts.push((root.to_string(), manifest));
         trees.push(tree);
     }
@@ -87,6 +74,29 @@ pub(super) async fn load(
     let Some(mut tree) = trees.pop() else { return Ok(None) };
     tree.files = files;
     Ok(Some(StoredSnapshot { tree: downloader.expand(tree).await?, manifest, conflict }))
+}
+
+/// Fetches the listing and the manifest of one worker's part.
+pub(super) async fn load_part(
+    downloader: &Downloader,
+    root: Digest,
+    worker_dir: &Path,
+) -> Result<(Tree, FolderManifest), TransferError> {
+    // A listing has no chunk lists, which the other workers' shards would mostly account for.
+    let tree = downloader.listing(root).await?;
+    let mut manifest_only = tree.clone();
+    manifest_only.retain_files(|path| path == MANIFEST_FILE);
+    let manifest_only = downloader.expand(manifest_only).await?;
+
+    let scratch = worker_dir.join(SCRATCH);
+    // Remove the previous part's manifest, if any.
+    let _ = std::fs::remove_file(scratch.join(MANIFEST_FILE));
+    downloader.fetch_tree(&manifest_only, &relative(MANIFEST_FILE)?, &scratch).await?;
+    let bytes = fs_err::read(scratch.join(MANIFEST_FILE)).map_err(|source| TransferError::Io {
+        operation: "read the checkpoint's manifest",
+        source,
+    })?;
+    Ok((tree, serde_json::from_slice(&bytes).map_err(|_| malformed(root))?))
 }
 
 /// Uploads the files in `listing`, and stores a tree that has them and the other files of

@@ -25,6 +25,7 @@ use super::manifest::FolderManifest;
 use super::outputs::{self, FileVersions, OutputSource};
 use super::scan::{FolderScan, FolderScanner};
 use super::shards::ShardRule;
+use super::store::load_part;
 use super::tracker::{FolderSnapshot, FolderTracker, GangPosition, IncompleteSave, OUTPUTS_STEP};
 use super::upload::publish;
 use super::verdict::WriterState;
@@ -248,8 +249,8 @@ impl FolderWatcher {
         mut snapshot: FolderSnapshot,
     ) -> Result<bool, WorkerFailure> {
         if snapshot.manifest.omits_state {
-            let first = Box::pin(first_workers_paths(ctx)).await.unwrap_or_default();
-            omit_state(&mut snapshot.manifest, first.iter().map(RelPath::as_str));
+            let first = Box::pin(first_workers_part(ctx)).await.unwrap_or_default();
+            omit_state(&mut snapshot.manifest, &first);
             snapshot.changed.retain(|path, _| snapshot.manifest.files.contains_key(path));
         }
 
@@ -390,11 +391,12 @@ pub(crate) fn restored_paths(worker_dir: &Path, spec: &WorkerSpec) -> BTreeSet<S
     inner.chain(outputs.files.into_keys()).chain(outputs.links.into_keys()).collect()
 }
 
-/// Lists the files of the first worker's newest part. Without them, this worker only uploads more.
-async fn first_workers_paths(ctx: &CheckpointContext) -> Option<Vec<RelPath>> {
+/// Fetches the manifest of the first worker's newest part. Without it, this worker only uploads more.
+async fn first_workers_part(ctx: &CheckpointContext) -> Option<FolderManifest> {
     let root = Digest::parse(&ctx.spec().checkpoints.as_ref()?.first_part).ok()?;
-    let listing = ctx.blobs.downloader("the first worker's checkpoint").listing(root).await.ok()?;
-    Some(listing.files.into_iter().map(|file| file.path).collect())
+    let downloader = ctx.blobs.downloader("the first worker's checkpoint");
+    let (_, manifest) = load_part(&downloader, root, &ctx.worker_dir).await.ok()?;
+    Some(manifest)
 }
 
 /// Completes a snapshot with the worker's outputs. Blocks.
