@@ -73,13 +73,13 @@ impl TextMasker {
         String::from_utf8_lossy(&bytes).into_owned()
     }
 
-    /// Also masks the password of every URL, because an installer quotes the node's settings if it
-    /// cannot parse them.
+    /// Also masks the login of every URL, because an installer quotes the node's settings if it cannot
+    /// parse them. Some indexes take a token as the user, with or without a password.
     pub(super) fn mask_output(&mut self, text: &str) -> String {
         let mut masked = self.mask(text);
         for (start, _) in masked.clone().rmatch_indices("://") {
-            if let Some(password) = password_range(&masked, start + "://".len()) {
-                masked.replace_range(password, "***");
+            if let Some(login) = lenient_login_range(&masked, start + "://".len()) {
+                masked.replace_range(login, "***");
             }
         }
         masked
@@ -118,16 +118,16 @@ pub(crate) fn login_ranges(text: &str) -> impl Iterator<Item = Range<usize>> {
     })
 }
 
-/// Returns the position of the password in the URL whose scheme ends at `start`. It may have an
+/// Returns the position of the login in the URL whose scheme ends at `start`. Its password may have an
 /// unescaped `/`, unless that follows a port.
-fn password_range(text: &str, start: usize) -> Option<Range<usize>> {
-    let (user, rest) = text[start..].split(['"', ' ', '\n']).next()?.split_once(':')?;
-    let first = rest.find('@')?;
-    let length = first + rest[first..].split('/').next()?.rfind('@')?;
-    let has_port =
-        rest[..length].split_once('/').is_some_and(|(port, _)| port.parse::<u16>().is_ok());
-    let start = start + user.len() + 1;
-    (!has_port && !user.contains('/')).then_some(start..start + length)
+fn lenient_login_range(text: &str, start: usize) -> Option<Range<usize>> {
+    let url = text[start..].split(['"', ' ', '\n']).next()?;
+    let first = url.find('@')?;
+    let login = &url[..first + url[first..].split('/').next()?.rfind('@')?];
+    let is_path = login.split_once('/').is_some_and(|(host, _)| {
+        host.rsplit_once(':').is_none_or(|(_, port)| port.parse::<u16>().is_ok())
+    });
+    (!is_path).then_some(start..start + login.len())
 }
 
 /// Removes the user and password from each URL in `text`.
@@ -223,13 +223,15 @@ mod tests {
     }
 
     #[test]
-    fn output_shows_no_password_of_the_node() {
-        let text = "bad URL 'https://ci:pw@a/simple' or ssh://git@b:22/c";
-        let masked = TextMasker::new(None).mask_output(text);
-        assert_eq!(masked, "bad URL 'https://ci:***@a/simple' or ssh://git@b:22/c");
-        let masked =
-            TextMasker::new(None).mask_output("https://ci:p/w@x@a/r@v1 https://b:8443/r@v1");
-        assert_eq!(masked, "https://ci:***@a/r@v1 https://b:8443/r@v1");
+    fn output_shows_no_login_of_the_node() {
+        let mask = |text: &str| TextMasker::new(None).mask_output(text);
+        for login in ["ci:pw", "token", "token:", "token:x-oauth-basic", "ci:p/w@x", "me@org:pw"] {
+            let text = format!("bad URL 'https://{login}@a:8443/r@v1'");
+            assert_eq!(mask(&text), "bad URL 'https://***@a:8443/r@v1'");
+        }
+        for text in ["https://b:8443/r@v1", "https://b/r:x@v1", "http://[::1]:80/r@v1 me@c"] {
+            assert_eq!(mask(text), text);
+        }
     }
 
     #[test]
