@@ -488,7 +488,8 @@ mod tests {
 
     #[tokio::test]
     async fn standalone_coordinator_is_listed_as_leader_without_quorum_warning() {
-        let ctx = TestPeer::new().await.ctx;
+        let peer = TestPeer::new().await;
+        let ctx = peer.ctx.clone();
         let listed = peer_views(&ctx);
         let [own] = listed.as_slice() else { panic!("{listed:?}") };
         assert_eq!((own.role.as_str(), own.trouble.as_str()), ("leader", ""));
@@ -502,7 +503,7 @@ mod tests {
         let skewed_peer = Peer { addresses: vec!["b:7443".to_owned()], ..Peer::default() };
         state.peers.insert_mut(2, skewed_peer);
         let stage = TestPeer::start_with_state(state, tempfile::tempdir().expect("a folder")).await;
-        let (mut ctx, home) = (stage.ctx, tempfile::tempdir().expect("a folder"));
+        let (mut ctx, home) = (stage.ctx.clone(), tempfile::tempdir().expect("a folder"));
         let now = SystemTime::now();
         let ca = Ca::create("test", now).expect("a CA");
         let ahead = ca.issue_peer(2, now + Duration::from_secs(3 * 86_400)).expect("issued");

@@ -157,7 +157,8 @@ mod tests {
 
     #[tokio::test]
     async fn f42_ca_expiring_within_a_month_and_failed_renewal_are_reported() {
-        let ctx = TestPeer::new().await.ctx;
+        let peer = TestPeer::new().await;
+        let ctx = peer.ctx.clone();
         let now = wall_ms();
         let end = now + u64::try_from(CA_LIFETIME.as_millis()).expect("fits");
         let note = |until_ms, trouble: Option<&str>| {

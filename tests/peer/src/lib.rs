@@ -26,18 +26,12 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 pub struct TestPeer<C> {
     pub ctx: C,
     handles: PeerHandles,
-    _dir: PeerDir,
+    _dir: TempDir,
 }
 
 /// Stops the peer before its directory is removed. A test's tasks may still hold its handles, and a
 /// failed write to the log aborts the process.
-#[derive(Debug)]
-struct PeerDir {
-    handles: PeerHandles,
-    _dir: TempDir,
-}
-
-impl Drop for PeerDir {
+impl<C> Drop for TestPeer<C> {
     fn drop(&mut self) {
         self.handles.replicated.consensus().shutdown();
     }
@@ -60,7 +54,6 @@ impl<C: From<PeerHandles>> TestPeer<C> {
             handles.replicated.linearizable_view().await.map_err(|error| error.to_string())
         })
         .await;
-        let dir = PeerDir { handles: handles.clone(), _dir: dir };
         Self { ctx: handles.clone().into(), handles, _dir: dir }
     }
 

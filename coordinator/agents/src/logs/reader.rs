@@ -335,7 +335,8 @@ mod tests {
 
     #[tokio::test]
     async fn f17_log_tail_request_is_resent_only_if_agent_never_calls_back() {
-        let ctx = TestPeer::new().await.ctx;
+        let peer = TestPeer::new().await;
+        let ctx = peer.ctx.clone();
         let (session, mut agent) = mpsc::channel::<Box<ToAgent>>(4);
         let (sink, _reader) = mpsc::channel(4);
         let mut reading =

@@ -70,7 +70,8 @@ mod tests {
 
     #[tokio::test]
     async fn f8_readiness_probe_reports_full_disk_but_stays_ready() {
-        let ctx = TestPeer::new().await.ctx;
+        let peer = TestPeer::new().await;
+        let ctx = peer.ctx.clone();
         let ready =
             |disks: &DiskMonitor| readiness(&ctx.replicated.raft_status(), disks, &ctx.identity);
         assert_eq!(ready(&DiskMonitor::default()).as_deref(), Ok("ok\n"));
@@ -83,7 +84,8 @@ mod tests {
 
     #[tokio::test]
     async fn f42_readiness_probe_reports_expiring_ca() {
-        let ctx = TestPeer::new().await.ctx;
+        let peer = TestPeer::new().await;
+        let ctx = peer.ctx.clone();
         let group = &ctx.identity;
         let (_, end) = group.authorities().current.earliest_chain_expiry().expect("it has one");
         assert_eq!(expiry_warnings(group, wall_ms()), "");
