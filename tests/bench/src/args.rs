@@ -61,7 +61,8 @@ pub(crate) struct Args {
     /// Number of shards from which to grow tenfold, for `shards`
     #[arg(long, value_name = "N", default_value = "400")]
     pub(crate) growth_from: NonZeroU32,
-    /// Size of the larger project, for `verbs`; 1 is 20,000 files, 2,000 runs, 200 model versions and 4,000 shards
+    /// Size of the data, for `selection`, `texts` and `large-model`, and of the larger project, for `verbs`,
+    /// where 1 is 20,000 files, 2,000 runs, 200 model versions and 4,000 shards
     #[arg(long, value_name = "FACTOR", default_value_t = 1.0)]
     pub(crate) scale: f64,
     /// Stored terabytes, for `large-store`; may be a fraction, and may be repeated
@@ -171,6 +172,12 @@ pub(crate) enum Benchmark {
     Shards,
     /// Shards beside many files of code, beside another project's run, and in two runs at once
     Crowded,
+    /// Bytes that a node writes when `rows:` selects a few of many captured uploads
+    Selection,
+    /// Peak memory of `examples:` and its gate on a million texts
+    Texts,
+    /// Disk space and CPU time of a 2 GB model from its training to its replica
+    LargeModel,
     /// The verbs for runs, data and models, on a large project and on one of a tenth its size
     Verbs,
     /// Memory and restart time of a coordinator with terabytes in its store

@@ -14,6 +14,7 @@ mod gateway;
 mod gpu_busy;
 mod group;
 mod idle;
+mod large_data;
 mod large_store;
 mod latency;
 mod lineage;
@@ -60,6 +61,9 @@ pub(crate) async fn run(args: &Args) -> ExitCode {
         Benchmark::ManyFiles,
         Benchmark::Shards,
         Benchmark::Crowded,
+        Benchmark::Selection,
+        Benchmark::Texts,
+        Benchmark::LargeModel,
         Benchmark::Verbs,
         Benchmark::LargeStore,
         Benchmark::CachedStart,
@@ -123,6 +127,9 @@ async fn one(row: Benchmark, args: &Args) -> Result<(), BenchError> {
         Benchmark::ManyFiles => datasets::measure_memory(args).await,
         Benchmark::Shards => shards::measure(args).await,
         Benchmark::Crowded => shards::crowded::measure(args).await,
+        Benchmark::Selection => large_data::selection::measure(args).await,
+        Benchmark::Texts => large_data::texts::measure(args).await,
+        Benchmark::LargeModel => large_data::model::measure(args).await,
         Benchmark::Verbs => verbs::measure(args).await,
         Benchmark::CachedStart => cached_start::measure(args).await,
         Benchmark::LargeStore => large_store::measure(args).await,

@@ -4,6 +4,8 @@ use std::path::Path;
 
 use nix::unistd::{SysconfVar, sysconf};
 
+use crate::BenchError;
+
 /// Memory of a process, in KiB.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct MemoryUsage {
@@ -39,6 +41,13 @@ fn kib_field(pid: u32, file: &str, name: &str) -> u64 {
         .lines()
         .find_map(|line| line.strip_prefix(name)?.split_whitespace().next()?.parse().ok());
     found.unwrap_or(0)
+}
+
+/// Returns the bytes that a process and its reaped children have written.
+pub(crate) fn written_bytes(pid: u32) -> Result<u64, BenchError> {
+    let text = fs_err::read_to_string(format!("/proc/{pid}/io"))?;
+    let bytes = text.lines().find_map(|line| line.strip_prefix("wchar:"));
+    Ok(bytes.ok_or("the kernel does not count written bytes")?.trim().parse()?)
 }
 
 /// Returns the CPU seconds used by a process and its reaped children; zero once it has exited.
