@@ -62,6 +62,8 @@ pub(crate) struct HostPath {
     pub(crate) listed: Option<Vec<String>>,
     /// The part of it that `examples:` names, relative to the root.
     pub(crate) examples: Option<String>,
+    /// Whether `test:` lists it.
+    pub(crate) is_declared_test: bool,
 }
 
 /// Lists both sides for `evaluation`. Blocks.
@@ -166,7 +168,7 @@ fn mount_of(inputs: RunInputs<'_>, stage: &Stage, name: &str) -> Option<HostPath
         root: path.clone(),
         include: include_patterns(stage, name).to_vec(),
         listed: listed.map(|files| files.into_iter().map(|file| file.path).collect()),
-        examples: None,
+        ..HostPath::default()
     })
 }
 
@@ -253,6 +255,7 @@ impl Lister<'_> {
             {
                 mount.examples =
                     from.map(|_| inside.unwrap_or(Path::new("")).display().to_string());
+                mount.is_declared_test = is_declared && evaluation.test.is_some();
                 self.test_mounts.insert(input_note(evaluation, name.as_str()), mount);
             }
         }

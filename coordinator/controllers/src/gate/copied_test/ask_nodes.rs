@@ -54,6 +54,7 @@ pub(super) async fn copies_of_host_test(
         return Ok(None);
     }
     job.stored_ids = training.keys().cloned().collect();
+    job.stored_sizes = training.values().map(|file| file.size).collect();
     let mut answer = send(ctx, current, &mut job, Vec::new(), host).await?;
     if let Some(SearchAnswer { found: None, has_test: true, has_test_rows, .. }) = answer {
         let mut contents = add_stored(&mut job, training, has_test_rows);

@@ -53,6 +53,8 @@ pub(super) struct SearchJob {
     pub(super) stored: Vec<JobFile>,
     /// All of the training's stored files, if they are searched on the test's node instead of `paths`.
     pub(super) stored_ids: BTreeMap<String, Digest>,
+    /// The sizes of the files in `stored_ids`.
+    pub(super) stored_sizes: BTreeSet<u64>,
     /// What the training has read on its host.
     pub(super) paths: Vec<HostPath>,
     /// The evaluation's mounts, which hold further files of the test.
@@ -136,6 +138,10 @@ pub(in crate::gate) fn search(mut input: impl Read) -> Result<SearchAnswer, Stri
         if found.is_some() {
             break;
         }
+    }
+    if !job.stored_ids.is_empty() {
+        // An agent discards the answer of a child that has not read all of its input.
+        io::copy(&mut input, &mut io::sink()).map_err(|error| error.to_string())?;
     }
     Ok(SearchAnswer { found, left_out: search.unlisted, has_test, has_test_rows })
 }
@@ -233,40 +239,38 @@ impl Search<'_> {
 }
 
 /// Adds the files of the evaluation's mounts to the job's test, and takes them out of `training`.
-/// Returns the tables among them.
+/// Returns the tables among them. Reads only files that can have a copy, because a mount may be huge.
 fn add_host_test(
     job: &mut SearchJob,
     training: &mut HostFiles,
     unlisted: &mut BTreeSet<String>,
 ) -> Vec<JobFile> {
-    let (mut tables, mut bytes) = (Vec::new(), 0);
-    for mount in &job.test_mounts {
-        let is_all_held_out =
-            mount.root.trim_end_matches('/').rsplit('/').next().is_some_and(is_held_out);
-        let mut files = Vec::new();
-        let listed = list_host_files(std::slice::from_ref(mount), &[], unlisted);
-        let has_model = listed.values().any(|(path, _)| is_weights(path) || is_hub_cache(path));
-        for (location, (path, size)) in listed {
-            // Without `examples:`, the code may take only one split, or share a corpus with the training.
-            let is_test = match &mount.examples {
-                Some(examples) => Path::new(&path).starts_with(examples),
-                None if role_of(&path) != FileRole::Examples || is_hub_cache(&path) => false,
-                None if is_all_held_out => true,
-                // A model's own files have names such as `eval_results.json`.
-                None if has_model => path.rsplit_once('/').is_some_and(|it| is_held_out(it.0)),
-                None => is_held_out(&path) || !training.contains_key(&location),
-            };
-            if !is_test {
-                continue;
-            }
+    let tests =
+        Vec::from_iter(job.test_mounts.iter().map(|it| take_test_files(it, training, unlisted)));
 
-            training.remove(&location);
-            let Ok(content) = File::open(&location).and_then(content_of) else {
+    let compared = training.values().filter(|_| job.stored_ids.is_empty());
+    let sizes: BTreeSet<u64> =
+        compared.clone().map(|(_, size)| *size).chain(job.stored_sizes.iter().copied()).collect();
+    // An archive's members may have any size.
+    let mut paths =
+        compared.map(|(path, _)| path).chain(job.stored.iter().map(|(_, path, _)| path));
+    let has_archive = paths.any(|path| archive_stem(path).is_some());
+
+    let (mut tables, mut bytes) = (Vec::new(), 0);
+    for (mount, test) in job.test_mounts.iter().zip(tests) {
+        let mut files = Vec::new();
+        for (location, (path, size)) in test {
+            let id = if has_archive || sizes.contains(&size) {
+                File::open(&location).and_then(content_of).map(|content| content.id)
+            } else {
+                Ok(Digest::of(format!("\0test {location}").as_bytes()))
+            };
+            let Ok(id) = id else {
                 unlisted.insert(format!("files of {} (unreadable)", mount.root));
                 continue;
             };
             job.test.sizes.insert(size);
-            files.push((location.clone(), content.id));
+            files.push((location.clone(), id));
             if TableFormat::of_path(&path).is_none() {
                 continue;
             }
@@ -280,6 +284,42 @@ fn add_host_test(
         job.test.add(files.iter());
     }
     tables
+}
+
+/// Lists the test's files in `mount`, and takes them out of `training`.
+fn take_test_files(
+    mount: &HostPath,
+    training: &mut HostFiles,
+    unlisted: &mut BTreeSet<String>,
+) -> HostFiles {
+    let is_all_held_out =
+        mount.root.trim_end_matches('/').rsplit('/').next().is_some_and(is_held_out);
+    let mut files = list_host_files(std::slice::from_ref(mount), &[], unlisted);
+
+    // Opens in a mount are not observed, so only names tell a model's own files from examples.
+    let folder_of = |path: &str| Path::new(path).with_file_name("");
+    let weights = files.values().filter(|(path, _)| is_weights(path));
+    let model_folders: BTreeSet<PathBuf> =
+        weights.map(|(path, _)| folder_of(path.as_str())).collect();
+    let is_of_model = |location: &str, path: &str| {
+        location.contains("/models--")
+            || is_hub_cache(path)
+            || !is_all_held_out
+                && path.ends_with(".json")
+                && model_folders.contains(&folder_of(path))
+    };
+
+    // Without `examples:`, the code may take only one split, or share a corpus with the training.
+    files.retain(|location, (path, _)| match &mount.examples {
+        Some(examples) => Path::new(path.as_str()).starts_with(examples),
+        None if role_of(path) != FileRole::Examples => false,
+        None if !mount.is_declared_test && is_of_model(location.as_str(), path.as_str()) => false,
+        None => is_all_held_out || is_held_out(path) || !training.contains_key(location),
+    });
+    for location in files.keys() {
+        training.remove(location);
+    }
+    files
 }
 
 /// Lists each file once, without the files and subfolders in `test_paths`.
@@ -351,5 +391,83 @@ impl TableBytes for DiskTable {
     fn read_at(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; self.size().saturating_sub(offset).min(length as u64) as usize];
         self.0.read_exact_at(&mut bytes, offset).map(|()| bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::gate::job::job_header;
+
+    fn table(rows: std::ops::Range<u32>) -> String {
+        format!("x,label\n{}", rows.map(|x| format!("{x},a\n")).collect::<String>())
+    }
+
+    /// Returns a job whose test is a mount with `files`, and whose training has read one stored file.
+    fn mounted(folder: &Path, files: &[(&str, &str)]) -> SearchJob {
+        let root = folder.join("share");
+        for (path, content) in files {
+            let path = root.join(path);
+            fs_err::create_dir_all(path.parent().expect("a parent")).expect("a folder");
+            fs_err::write(path, content).expect("a file");
+        }
+        let mount = HostPath { root: root.display().to_string(), ..HostPath::default() };
+        let stored_ids = [("train.csv".to_owned(), Digest::of(b"train"))].into();
+        SearchJob { test_mounts: vec![mount], stored_ids, ..SearchJob::default() }
+    }
+
+    #[test]
+    fn weights_in_a_mount_do_not_hide_its_test() {
+        for (path, is_declared_test, is_test) in [
+            ("rows.csv", false, true),
+            ("images/1.jpg", false, true),
+            ("questions/all.json", false, true),
+            ("eval_results.json", false, false),
+            ("datasets--a--b/test.csv", false, false),
+            ("datasets--a--b/test.csv", true, true),
+        ] {
+            let folder = tempfile::tempdir().expect("a directory");
+            let mut job = mounted(folder.path(), &[("model.onnx", "w"), (path, "x")]);
+            let mount = HostPath { is_declared_test, ..job.test_mounts.remove(0) };
+            let test = take_test_files(&mount, &mut HostFiles::new(), &mut BTreeSet::new());
+            assert_eq!(test.len(), usize::from(is_test), "{path}");
+        }
+    }
+
+    #[test]
+    fn mounted_file_is_read_only_if_the_training_may_have_a_copy() {
+        let id = content_of(&b"image"[..]).expect("a content").id;
+        for (path, size, is_read) in [("1.jpg", 5, true), ("1.jpg", 6, false), ("a.tar", 6, true)] {
+            for is_stored in [false, true] {
+                let folder = tempfile::tempdir().expect("a directory");
+                let mut job = mounted(folder.path(), &[("1.jpg", "image")]);
+                let mut training = HostFiles::new();
+                if is_stored {
+                    job.stored_sizes.insert(size);
+                    job.stored.push((path.to_owned(), path.to_owned(), size));
+                } else {
+                    job.stored_ids.clear();
+                    training.insert(format!("/train/{path}"), (path.to_owned(), size));
+                }
+
+                add_host_test(&mut job, &mut training, &mut BTreeSet::new());
+                assert_eq!(job.test.contains("share/1.jpg", id), is_read, "{path}, {size}");
+            }
+        }
+    }
+
+    #[test]
+    fn search_on_a_node_reads_the_archives_that_follow_a_finding() {
+        let folder = tempfile::tempdir().expect("a directory");
+        let mut job = mounted(folder.path(), &[("rows.csv", &table(0..50))]);
+        let training = table(30..200);
+        let file = |name: &str, size: usize| (name.to_owned(), name.to_owned(), size as u64);
+        job.stored = vec![file("train.csv", training.len()), file("images.tar", 1024)];
+        let header = job_header(&job, 2).expect("a header");
+        let bytes = [header, training.into_bytes(), vec![0; 1024]].concat();
+
+        let mut input = bytes.as_slice();
+        assert!(search(&mut input).expect("an answer").found.is_some());
+        assert!(input.is_empty());
     }
 }
