@@ -67,6 +67,7 @@ impl PinnedObject {
     ) -> Result<(), CacheError> {
         let object = self.open().inspect_err(|_| self.cache.drop_object(&self.id))?;
         let path = self.cache.object_path(&self.id);
+        let times = object.metadata().ok().as_ref().and_then(ObjectTimes::of);
         let is_reflinked = try_reflink && crate::files::reflink_file(object.file(), dest).is_ok();
 
         // After a reflink, verify the destination: those are the bytes that the stage will see.
@@ -77,7 +78,11 @@ impl PinnedObject {
                 return Ok(());
             }
             dest.write_all_at(data, offset).map_err(CacheError::io("copy", &path))
-        })
+        })?;
+
+        // Opening the object has changed its times, so the next workspace would read it once more.
+        self.cache.lock().set_verified(&self.id, times);
+        Ok(())
     }
 
     /// Verifies that the object has `content`, and returns its times from before that.

@@ -321,6 +321,26 @@ mod tests {
     }
 
     #[test]
+    fn verified_copy_spares_the_next_workspace_a_read_but_hides_no_write() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let cache = BlobCache::open(dir.path(), LIMIT).expect("opens");
+        let next = || SharedFiles::new(cache.clone());
+        let file = download(&next(), 1, 1_000);
+        let copy = || {
+            let chunks = [ChunkRef { id: file.id, len: 1_000 }];
+            let dest = tempfile::tempfile().expect("a file");
+            let pinned = cache.pin(&chunks).expect("is cached");
+            pinned.copy_to(&chunks, &dest, /* try_reflink */ false, &|_| ()).expect("copies");
+        };
+
+        copy();
+        assert!(next().take_cached(&file, &|_| panic!("it was read again")));
+        copy();
+        change_keeping_mtime(&cache.object_path(&file.id), &[0; 1_000]).expect("writes");
+        assert!(!next().take_cached(&file, &|_| ()));
+    }
+
+    #[test]
     fn later_workspace_reads_an_object_again_only_if_it_was_modified() {
         let dir = tempfile::tempdir().expect("a directory");
         let cache = BlobCache::open(dir.path(), LIMIT).expect("opens");
