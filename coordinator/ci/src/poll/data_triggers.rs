@@ -97,7 +97,7 @@ impl Poll<'_> {
             file,
             params: &BTreeMap::new(),
             warning: None,
-            if_running: None,
+            catches_up: false,
         };
         let Some(reason) = self.fire(&request).await? else { return Ok(()) };
         // Once the firing is refused, no later poll would report it.

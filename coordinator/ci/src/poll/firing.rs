@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_git::Commit;
 use runyard_leader::triggers::NoRun;
-use runyard_pipeline::IfRunning;
 use runyard_state::entity::{CheckOutcome, RunTrigger, TriggerEvent, TriggerSource};
 use runyard_support::wall_ms;
 
@@ -29,8 +28,8 @@ pub(super) struct FiringRequest<'a> {
     pub(super) params: &'a BTreeMap<String, String>,
     /// A warning for the run.
     pub(super) warning: Option<String>,
-    /// Overrides the file's `if-running`.
-    pub(super) if_running: Option<IfRunning>,
+    /// Whether the firing is one of several that make up for an outage, and must run in order.
+    pub(super) catches_up: bool,
 }
 
 impl Poll<'_> {
@@ -101,7 +100,7 @@ impl Poll<'_> {
         let branch = self.repository.default_branch.clone().unwrap_or_default();
         let params = firing.params;
         let request = RunRequest { trigger, commit, branch, file, params, trusted_commit: None };
-        self.submit_with(request, firing.if_running).await
+        self.submit_with(request, firing.catches_up).await
     }
 
     /// Leaves the firing to a later poll, and returns `problem`.

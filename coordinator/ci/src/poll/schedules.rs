@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use runyard_leader::triggers::{
     Firing, latest_firing, missed_days_warning, missed_firings, schedule_name,
 };
-use runyard_pipeline::{IfRunning, Schedule, day_of_firing, next_firing_after};
+use runyard_pipeline::{Schedule, day_of_firing, next_firing_after};
 use runyard_state::PollUpdate;
 use runyard_state::entity::{TriggerEvent, TriggerSource};
 use runyard_support::{VERSION, wall_ms};
@@ -119,8 +119,7 @@ impl Poll<'_> {
         }
 
         let mut firings = missed_firings(schedule, handled_until.max(era_start).0, due_ms);
-        // The days must not replace or skip each other.
-        let if_running = (!firings.is_empty()).then_some(IfRunning::Queue);
+        let catches_up = !firings.is_empty();
         firings.push(due_ms);
         let warning = missed_days_warning(path, schedule, handled_until.0, firings[0]);
 
@@ -139,7 +138,7 @@ impl Poll<'_> {
                 file,
                 params: &params,
                 warning: if at_ms == due_ms { warning.clone() } else { None },
-                if_running,
+                catches_up,
             };
             self.fire(&request).await?;
         }

@@ -11,7 +11,8 @@ use runyard_proto::v1;
 use runyard_replication::ProposalError;
 use runyard_requests::admission::storage_quota;
 use runyard_state::entity::{
-    CheckOutcome, CommitAncestry, ManualStart, RunPolicy, RunTrigger, TriggerEvent, TriggerOwner,
+    CheckOutcome, CommitAncestry, ConcurrencyGroup, GroupName, ManualStart, RunPolicy, RunTrigger,
+    TriggerEvent, TriggerOwner,
 };
 use runyard_state::{Command, CommandError, DataTriggerChange, IdempotencyKey, State, SubmitRun};
 use runyard_support::truncate_with_ellipsis;
@@ -41,14 +42,15 @@ pub(super) struct RunRequest<'a> {
 impl Poll<'_> {
     /// Submits the run. The state refuses a second one for the same trigger.
     pub(super) async fn submit(&mut self, request: RunRequest<'_>) -> Result<(), Failure> {
-        Box::pin(self.submit_with(request, None)).await
+        Box::pin(self.submit_with(request, /* catches_up */ false)).await
     }
 
-    /// Like [`Self::submit`], but `if_running` overrides the file's.
+    /// Like [`Self::submit`]. The runs of a schedule that `catches_up` on missed days queue behind each
+    /// other, whatever the file says.
     pub(super) async fn submit_with(
         &mut self,
         request: RunRequest<'_>,
-        if_running: Option<IfRunning>,
+        catches_up: bool,
     ) -> Result<(), Failure> {
         // Record the decisions on earlier commits first, so that the history stays in order.
         self.flush_updates().await?;
@@ -66,10 +68,13 @@ impl Poll<'_> {
         // Protects the commit's files from garbage collection until the run refers to them.
         let _guard = self.ctx.store.guard_against_collection();
         let mut command = self.prepare(request, no_promote_reason, None).await?;
-        if let Some((concurrency, rule)) = command.pipeline.concurrency.as_mut().zip(if_running) {
-            concurrency.if_running = rule;
-        }
         command.policy.groups = concurrency_groups(&command).map_err(Failure::invalid)?;
+        if catches_up {
+            let name = GroupName::Custom(format!("missed days of {}", command.pipeline.name));
+            let groups = &mut command.policy.groups;
+            groups.iter_mut().for_each(|group| group.if_running = IfRunning::Queue);
+            groups.push(ConcurrencyGroup { name, if_running: IfRunning::Queue });
+        }
 
         let is_pull_request = command.policy.pull_request().is_some();
         match self.ctx.replicated.propose(Command::SubmitRun(Box::new(command))).await {

@@ -76,12 +76,24 @@ async fn poll(state: State) -> State {
 
 #[tokio::test]
 async fn missed_days_run_oldest_first_but_not_beyond_seven_or_after_an_upgrade_or_a_restore() {
+    let cases = [("outage", 3, 3), ("outage", 10, 8), ("upgrade", 3, 1), ("restore", 3, 1)];
+    Box::pin(check_missed_days(FILE, &cases)).await;
+}
+
+#[tokio::test]
+async fn missed_days_queue_without_a_release_ref_or_a_group() {
+    let file = FILE.replace("concurrency:", "# concurrency:");
+    Box::pin(check_missed_days(&file, &[("no release", 3, 3)])).await;
+}
+
+/// Each case has its name, the length of its outage in days, and the number of days that must run.
+async fn check_missed_days(file: &str, cases: &[(&str, u64, u64)]) {
     if skip_without(&["git"]) {
         return;
     }
     // The last firing is half a day old, so none comes during the test.
     let fired_ms = wall_ms() - DAY_MS / 2;
-    let file = FILE.replace("HOUR", &(fired_ms % DAY_MS / HOUR_MS).to_string());
+    let file = file.replace("HOUR", &(fired_ms % DAY_MS / HOUR_MS).to_string());
     let schedule =
         runyard_pipeline::parse("f", &file).expect("valid").pipeline.triggers.schedule.remove(0);
     let day = |age: u64| day_of_firing(&schedule, fired_ms - age * DAY_MS).expect("a date");
@@ -89,15 +101,16 @@ async fn missed_days_run_oldest_first_but_not_beyond_seven_or_after_an_upgrade_o
     let before = Box::pin(poll(connect(dir.path(), &file))).await;
     assert!(before.runs.is_empty());
 
-    for (case, days_down, days_run) in
-        [("outage", 3, 3), ("outage", 10, 8), ("upgrade", 3, 1), ("restore", 3, 1)]
-    {
+    for &(case, days_down, days_run) in cases {
         let mut state = before.clone();
         let repository = Arc::make_mut(state.ci.repositories.get_mut(&key()).expect("connected"));
         let version = if case == "upgrade" { "0.0.1" } else { VERSION };
         for ((path, name), time) in std::mem::take(&mut repository.schedules) {
             let earlier = TimestampMs(time.0 - days_down * DAY_MS);
             repository.schedules.insert((path, name.replace(VERSION, version)), earlier);
+        }
+        if case == "no release" {
+            repository.settings.release_refs = vec!["refs/tags/v*".into()];
         }
         if case == "restore" {
             state.rebootstrap(None);
