@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import csv
+import gzip
 import hashlib
 import json
 import math
 import os
+import shutil
 import tempfile
 import zlib
 from array import array
@@ -26,6 +28,10 @@ SHOWN_COLUMNS_MAX = 20
 SHOWN_CHARS_MAX = 300
 # The shown columns of all tasks' rows may have this size, so that a gate can read the results of a large test.
 SHOWN_BYTES_MAX = 64 << 20
+# Beyond this size for all tasks, labels that the gate only compares with the champion's are hashed.
+TARGET_BYTES_MAX = 128 << 20
+# Beyond this size for all tasks, the rows are compressed. A gate reads 256 MiB of files.
+PLAIN_BYTES_MAX = 192 << 20
 # A gate that checks `latency_ms` reads this column under that name. Any other ignores it.
 TIME_COLUMN = "runyard.latency_ms"
 # The columns that the runner writes itself.
@@ -105,10 +111,12 @@ class Rows:
         self.file = tempfile.TemporaryFile("w+", dir=folder)  # noqa: SIM115 (it lasts as long as the process)
         self.counts: Counter[str] = Counter()
         self.shown_bytes: Counter[str] = Counter()
+        self.target_bytes = 0
 
     def add(self, row: dict[str, Any]) -> None:
         self.file.write(json.dumps(row) + "\n")
         self.counts.update(row.keys())
+        self.target_bytes += len(str(row.get("target_hash", "")).encode(errors="replace"))
         for name, value in row.items():
             if name == "answer" or name.startswith("example."):
                 self.shown_bytes[name] += len(str(value).encode(errors="replace"))
@@ -118,14 +126,25 @@ class Rows:
         return map(json.loads, self.file)
 
     def write(self, path: Path, groups: list[str], task_count: int) -> None:
-        """Writes the table without the largest shown columns that do not fit. `groups` is empty, or has each row's."""
+        """Writes the table so that it fits a gate's limits. `groups` is empty, or has each row's."""
         names = [*self.counts, *(["jackknife_group"] if groups else [])]
         while sum(self.shown_bytes.values()) * task_count > SHOWN_BYTES_MAX:
             largest = self.shown_bytes.most_common(1)[0][0]
             print(f"the results leave out `{largest}` because of its size; `source` says where each example is")
             names.remove(largest)
             del self.shown_bytes[largest]
-        write_table(path, names, ({"retried": 0, **row, "jackknife_group": groups and groups[index]} for index, row in enumerate(self)))
+        rows = map(with_hashed_target, self) if self.target_bytes * task_count > TARGET_BYTES_MAX else self
+        write_table(path, names, ({"retried": 0, **row, "jackknife_group": groups and groups[index]} for index, row in enumerate(rows)))
+        if path.stat().st_size * task_count > PLAIN_BYTES_MAX:
+            with path.open("rb") as source, gzip.GzipFile(f"{path}.gz", "wb", compresslevel=6, mtime=0) as target:
+                shutil.copyfileobj(source, target)
+            path.unlink()
+
+
+def with_hashed_target(row: dict[str, Any]) -> dict[str, Any]:
+    if "target_hash" in row:
+        row["target_hash"] = "h" + hashlib.sha256(str(row["target_hash"]).encode(errors="replace")).hexdigest()[:16]
+    return row
 
 
 def read_examples(path: Path, settings: Settings) -> Examples:

@@ -72,12 +72,13 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     }
 
     let folder = kept.keep();
-    env.printer.note(&format!("✓ wrote {}", folder.join("rows.csv").display()));
+    let rows = if folder.join("rows.csv.gz").exists() { "rows.csv.gz" } else { "rows.csv" };
+    env.printer.note(&format!("✓ wrote {}", folder.join(rows).display()));
     // A part of the test may have too few groups for a group table.
     if args.limit.is_some() && folder.join("groups.csv").exists() {
         return Ok(ExitOutcome::OK);
     }
-    let files = ["rows.csv", "groups.csv", COLUMN_DIGESTS_FILE]
+    let files = [rows, "groups.csv", COLUMN_DIGESTS_FILE]
         .into_iter()
         .map(|name| folder.join(name))
         .filter(|path| path.exists());

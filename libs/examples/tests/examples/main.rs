@@ -91,7 +91,8 @@ impl Project {
         }
 
         let files = fs_err::read_dir(results.path()).expect("is listed").flatten().map(|entry| {
-            let text = fs_err::read_to_string(entry.path()).expect("is text");
+            let bytes = fs_err::read(entry.path()).expect("is read");
+            let text = String::from_utf8_lossy(&bytes).into_owned();
             (entry.file_name().to_string_lossy().into_owned(), text)
         });
         Ok(Outcome {

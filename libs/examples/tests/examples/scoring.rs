@@ -165,3 +165,18 @@ fn shards_share_the_limit_on_shown_columns() {
         assert_eq!(outcome.files["rows.csv"].contains(&text), is_shown);
     }
 }
+
+#[test]
+fn labels_beyond_the_gates_limit_are_hashed_or_compressed() {
+    let [first, second] = ["a", "b"].map(|letter| letter.repeat(1000));
+    let outcome = |keys: &str| {
+        let mut project = labelled(&[first.as_str(), second.as_str(), first.as_str()], keys);
+        project.task_count = 1 << 17;
+        project.run("def predict(e): return 'a'\ndef score(e, a): return {'hit': 1}").expect(keys)
+    };
+    let hashes = outcome("metric: hit").column("target_hash");
+    assert!(hashes[0].len() < 20 && hashes[0] != hashes[1] && hashes[0] == hashes[2], "{hashes:?}");
+
+    let files = outcome("metric: accuracy").files;
+    assert!(files.contains_key("rows.csv.gz") && !files.contains_key("rows.csv"));
+}
