@@ -38,7 +38,14 @@ pub(crate) fn read(
     };
     let (names, mut others): (Vec<_>, Vec<_>) =
         files.into_iter().filter(|name| !tables.contains(name)).partition(is_example);
-    if let Some(splits) = Splits::of_files(&Vec::from_iter(names.iter().map(String::as_str))) {
+    // A metric of the user's own may ignore the subfolders, and would then score training data too.
+    let scores_subfolders = label_folder.is_none()
+        && tables.is_empty()
+        && (reader.examples.metric.is_none() || reader.metric_with_labels().is_some());
+    let paths: Vec<&str> = names.iter().map(String::as_str).collect();
+    if let Some(splits) = Splits::of_files(&paths)
+        && !(scores_subfolders && splits.may_be_classes(&paths))
+    {
         let remedy = ", or if they are classes, list the examples in a table";
         return Err(ExamplesError::several_splits(from, &splits, remedy));
     }

@@ -1,5 +1,6 @@
 //! Chooses the reader for the layout of the test data.
 
+use runyard_checks::DataFile;
 use runyard_pipeline::ExampleLayout;
 
 use crate::error::ExamplesError;
@@ -46,6 +47,12 @@ impl ExampleReader<'_> {
     /// Fails if it is no folder, or cannot be read.
     pub fn list_files(&self, folder: &str) -> Result<Vec<String>, ExamplesError> {
         folder::list(self, folder)
+    }
+
+    /// Returns whether the file `name` below `from` is a table, judging by its name and its start.
+    pub fn is_table(&self, name: &str) -> bool {
+        let path = self.find(&format!("{}/{name}", self.examples.from));
+        path.is_some_and(|path| table::files::is_table(&DataFile { name: name.to_owned(), path }))
     }
 
     /// Returns the tables among the `files` of `from` that list its examples, such as `metadata.csv`.

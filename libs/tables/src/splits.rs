@@ -54,11 +54,24 @@ impl<'a> Splits<'a> {
     }
 
     /// Returns the splits of files that are one example each, if there are several. Only folders count,
-    /// and they must hold most files, because `bullet_train` and `test_tube` can be two of many classes.
+    /// and they must hold most files or be most folders, because `bullet_train` and `test_tube` can be two
+    /// of many classes.
     pub fn of_files(paths: &[&'a str]) -> Option<Self> {
         let folder = |path: &'a str| path.rsplit_once('/').map_or("", |(folder, _)| folder);
         let folders: Vec<&str> = paths.iter().copied().map(folder).collect();
-        Self::of_tables(&folders).filter(|splits| 2 * splits.path_count > paths.len())
+        let of_most = |all: &[&'a str]| {
+            Self::of_tables(all).filter(|splits| 2 * splits.path_count > all.len())
+        };
+        let distinct: BTreeSet<&str> = folders.iter().copied().collect();
+        of_most(&folders).or_else(|| of_most(&Vec::from_iter(distinct)))
+    }
+
+    /// Returns whether the splits of these files are laid out as classes: no folder has subfolders, and
+    /// at least two folders have other names.
+    pub fn may_be_classes(&self, paths: &[&str]) -> bool {
+        let others = paths.iter().filter(|path| self.split_of(path).is_none());
+        let others: BTreeSet<&str> = others.filter_map(|path| path.split('/').next()).collect();
+        others.len() > 1 && paths.iter().all(|path| path.matches('/').count() == 1)
     }
 
     /// Returns the split of one of the paths.
@@ -117,5 +130,11 @@ mod tests {
         assert!(Splits::of_files(&["cat/train_1.jpg", "cat/test_1.jpg"]).is_none());
         assert!(Splits::of_files(&["bullet_train/1", "test_tube/1", "cat/1", "dog/1"]).is_none());
         assert!(Splits::of_files(&["train2017/1.jpg", "val2017/1.jpg"]).is_some());
+    }
+
+    #[test]
+    fn large_third_folder_hides_no_splits() {
+        let paths = ["train/1", "val/1", "unlabeled/1", "unlabeled/2", "unlabeled/3"];
+        assert!(Splits::of_files(&paths).is_some_and(|splits| !splits.may_be_classes(&paths)));
     }
 }

@@ -6,6 +6,7 @@ use runyard_tables::{FileKind, Splits, is_hidden_or_auxiliary, split_of_name};
 
 use super::rows::read_rows;
 use crate::error::ExamplesError;
+use crate::left_out::is_unread_table;
 use crate::reader::ExampleReader;
 
 /// The key of `where` that also selects files by their names, as in `test-00000-of-00002.parquet`.
@@ -27,9 +28,8 @@ pub(super) fn select(
     files.retain(|file| !path.is_dir() || !is_hidden_or_auxiliary(&file.name));
     let all = files.iter().map(with_path).collect();
 
-    let is_table = |name: &str| FileKind::of_path(name).may_be_table();
-    let names = files.iter().map(|file| file.name.as_str());
-    let tables: Vec<&str> = names.filter(|name| is_table(name)).collect();
+    let tables = files.iter().filter(|file| is_table(file));
+    let tables: Vec<&str> = tables.map(|file| file.name.as_str()).collect();
     let splits = Splits::of_tables(&tables);
     let wanted = match (settings.filter.get(SPLIT_COLUMN), &splits) {
         // A value such as `test_hard` must not select `test_easy.csv`.
@@ -42,7 +42,7 @@ pub(super) fn select(
     };
 
     let split_of = |name: &str| match &splits {
-        Some(splits) if is_table(name) => splits.split_of(name),
+        Some(splits) if FileKind::of_path(name).may_be_table() => splits.split_of(name),
         _ => name.rsplit('/').find_map(split_of_name),
     };
     let named = files.iter().filter(|file| wanted.is_some() && split_of(&file.name) == wanted);
@@ -59,4 +59,17 @@ pub(super) fn select(
     }
     settings.filter.remove(SPLIT_COLUMN);
     Ok(named)
+}
+
+/// Returns whether a file is a table, even a broken one. Only its start tells that from a sidecar such as
+/// `training_args.json`.
+pub(crate) fn is_table(file: &DataFile) -> bool {
+    if !FileKind::of_path(&file.name).may_be_table() {
+        return false;
+    }
+    // The error only ends the read at the first row.
+    match read_rows((file, ""), None, &mut |_, _| Err(ExamplesError::new("", ""))) {
+        Ok((_, Some(reason))) => is_unread_table(&file.name, reason),
+        _ => true,
+    }
 }

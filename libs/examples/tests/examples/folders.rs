@@ -174,3 +174,13 @@ fn class_may_be_named_train() {
     let outcome = Project::new(&files, "from: v, metric: accuracy").predict("1");
     assert_eq!(outcome.expect("succeeds").column("y_true"), ["bus", "train", "train"]);
 }
+
+#[test]
+fn classes_may_be_named_like_two_splits_unless_the_metric_can_ignore_them() {
+    let files =
+        named(&["v/bus/1.jpg", "v/car/2.jpg", "v/test/3.jpg", "v/train/4.jpg", "v/train/5.jpg"]);
+    let outcome = |keys| Project::new(&files, keys).predict("1");
+    let labels = outcome("from: v, metric: accuracy").expect("succeeds").column("y_true");
+    assert_eq!(labels, ["bus", "car", "test", "train", "train"]);
+    assert_refused(outcome("from: v, metric: psnr"), "several splits");
+}

@@ -270,3 +270,13 @@ fn sidecar_is_no_split_and_a_longer_name_selects_no_other_split() {
     assert_eq!(outcome("").expect("succeeds").column("id"), ["1", "2"]);
     assert_refused(outcome(", where: { split: test_a }"), "has no column `split`");
 }
+
+#[test]
+fn json_is_a_split_only_if_it_has_rows() {
+    let outcome = |json| {
+        let files = [("t/test.csv", "x\n1\n"), ("t/training_args.json", json)];
+        Project::new(&files, "from: t, id: x").predict("1")
+    };
+    assert_eq!(outcome(r#"{"lr": 0.1}"#).expect("succeeds").column("id"), ["1"]);
+    assert_refused(outcome(r#"[{"x": 2}]"#), "several splits");
+}

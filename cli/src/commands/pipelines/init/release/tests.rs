@@ -245,6 +245,22 @@ fn plain_test_of_a_folder_with_several_splits_is_named() {
 }
 
 #[test]
+fn sidecars_and_classes_are_not_selected_as_the_test() {
+    let scores = r#"{"loss": 0.1}"#;
+    let files = [
+        ("d/rows.csv", TABLE.1),
+        ("d/train_results.json", scores),
+        ("d/eval_results.json", scores),
+    ];
+    let data = described(&files, "d", &flags(Some("left"), "accuracy"));
+    assert_eq!(data.expect("fits").examples.from, "d");
+
+    let files = ["d/bus/1.jpg", "d/car/2.jpg", "d/test/3.jpg", "d/train/4.jpg", "d/train/5.jpg"];
+    let data = described(&files.map(|it| (it, "")), "d", &flags(None, "accuracy"));
+    assert_eq!(data.expect("fits").examples.from, "d");
+}
+
+#[test]
 fn unclear_split_is_asked_for() {
     let files = ["d/train.csv", "d/test_a.csv", "d/test_b.csv"].map(|name| (name, TABLE.1));
     let args = flags(Some("left"), "accuracy");

@@ -23,9 +23,14 @@ impl TestSource {
         let has_label_folder = label.is_some_and(|it| self.label_folder(it).is_ok());
 
         let mut paths: Vec<&str> = files.iter().map(String::as_str).collect();
-        let of_files = Splits::of_files(&paths).filter(|_| !is_table);
+        let of_files = Splits::of_files(&paths)
+            .filter(|_| !is_table)
+            .filter(|splits| label.is_some() || !splits.may_be_classes(&paths));
         // Common Voice has `train.tsv` and `test.tsv` beside `clips/`.
         paths.retain(|it| is_table || TableFormat::of_path(it).is_some() && !it.contains('/'));
+        let examples = Examples { from: self.from.clone(), ..Examples::default() };
+        let reader = ExampleReader { examples: &examples, roots: &self.roots, output: None };
+        paths.retain(|it| reader.is_table(it));
         let of_tables = Splits::of_tables(&paths)
             .filter(|_| !has_label_folder && (label.is_some() || of_files.is_none()));
 
