@@ -26,9 +26,9 @@ pub(crate) struct RunView {
     part: String,
 }
 
-/// How the table of a whole run lists a stage with `for-each`.
+/// How the table lists a sweep, and the shards of a whole run.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum ShardRows {
+enum TaskRows {
     All,
     Summary,
 }
@@ -102,10 +102,11 @@ impl RunView {
         stage.sweep.is_some() && (self.part.is_empty() || self.part == stage.name)
     }
 
-    fn rows(&self, shards: ShardRows) -> impl Iterator<Item = (&v1::Stage, Cow<'_, v1::Task>)> {
-        let sums_up_shards = shards == ShardRows::Summary && self.part.is_empty();
+    fn rows(&self, rows: TaskRows) -> impl Iterator<Item = (&v1::Stage, Cow<'_, v1::Task>)> {
         self.run.stages.iter().flat_map(move |stage| {
-            let tasks = if self.is_whole_sweep(stage) || stage.has_shards && sums_up_shards {
+            let has_summary =
+                self.is_whole_sweep(stage) || stage.has_shards && self.part.is_empty();
+            let tasks = if has_summary && (rows == TaskRows::Summary || stage.tasks.is_empty()) {
                 task_rows(&self.run, stage)
             } else {
                 stage.tasks.iter().map(Cow::Borrowed).collect()
@@ -114,7 +115,7 @@ impl RunView {
         })
     }
 
-    fn task_table(&self, shards: ShardRows, options: &RenderOptions) -> Table {
+    fn task_table(&self, rows: TaskRows, options: &RenderOptions) -> Table {
         let columns = [
             Column::new("TASK"),
             Column::new("STATE"),
@@ -128,7 +129,7 @@ impl RunView {
         ];
 
         let mut table = Table::new(columns, "The run has no stages.");
-        for (stage, task) in self.rows(shards) {
+        for (stage, task) in self.rows(rows) {
             let name = task.key.split_once('/').map_or(task.key.as_str(), |(_, rest)| rest);
             let label =
                 if task.label.is_empty() { String::new() } else { format!(" {}", task.label) };
@@ -421,16 +422,16 @@ impl Printable for RunView {
     }
 
     fn table(&self, options: &RenderOptions) -> Table {
-        self.task_table(ShardRows::All, options)
+        self.task_table(TaskRows::All, options)
     }
 
     fn markdown(&self, options: &RenderOptions) -> Option<String> {
-        Some(self.task_table(ShardRows::Summary, options).markdown(options))
+        Some(self.task_table(TaskRows::Summary, options).markdown(options))
     }
 
     fn text(&self, options: &RenderOptions) -> Option<String> {
         let header = self.header(options);
-        let table = self.task_table(ShardRows::Summary, options).render(options);
+        let table = self.task_table(TaskRows::Summary, options).render(options);
         Some(format!("{header}\n{table}{}", self.details(options)))
     }
 }

@@ -150,3 +150,11 @@ fn attempt_shows_resume_checkpoint_and_lost_work() {
     assert_eq!(describe_checkpoints(&none), "saved no checkpoint, 5s of work lost");
     assert_eq!(describe_checkpoints(&v1::Attempt::default()), "");
 }
+
+#[test]
+fn csv_lists_every_trial_of_a_sweep() {
+    let mut run = run();
+    run.stages[0].sweep = Some(Default::default());
+    let csv = RunView::new(run).table(&look()).csv();
+    assert!(csv.contains("train[0]") && csv.contains("train[1]"), "{csv}");
+}
