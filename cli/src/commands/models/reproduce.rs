@@ -16,6 +16,9 @@ use crate::commands::runs::run::{AttachOutcome, follow_until_detached};
 use crate::commands::runs::watch::follow_progress;
 use crate::commands::value_parsers::parse_duration;
 
+/// The number of an output's changed files that a table names.
+const FILES_SHOWN: usize = 20;
+
 /// Arguments of `runyard reproduce`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -126,14 +129,20 @@ impl Printable for ReportView<'_> {
         let mut table =
             Table::new(["OUTPUT", "RESULT", "VERSION", "CHANGED FILES"].map(Column::new), "");
         for output in &self.0.outputs {
-            let omitted =
-                output.changed_files_total.saturating_sub(output.changed_files.len() as u64);
-            let omitted = (omitted > 0).then(|| format!("and {omitted} more"));
-            let files: Vec<&str> =
-                output.changed_files.iter().chain(&omitted).map(String::as_str).collect();
+            let files = |limit: usize| {
+                let mut names = Vec::from_iter(output.changed_files.iter().take(limit).cloned());
+                let omitted = output.changed_files_total.saturating_sub(names.len() as u64);
+                names.extend((omitted > 0).then(|| format!("and {omitted} more")));
+                names.join(", ")
+            };
             // `is_version` marks the output that was registered as the version.
             let version = if output.is_version { self.0.version.as_str() } else { "" };
-            table.row([&output.name, &output.verdict, version, &files.join(", ")].map(Cell::new));
+            table.row([
+                Cell::new(&output.name),
+                Cell::new(&output.verdict),
+                Cell::new(version),
+                Cell::with_csv(files(FILES_SHOWN), files(usize::MAX)),
+            ]);
         }
         table
     }

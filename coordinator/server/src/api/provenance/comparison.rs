@@ -17,9 +17,8 @@ use tonic::Status;
 use super::reference;
 use crate::context::ServerContext;
 
-const CHANGED_FILES_MAX: usize = 20;
-/// Maximum number of outputs whose trees are read to name the files that differ.
-const LISTED_OUTPUTS_MAX: usize = 20;
+/// Maximum size of the names of all changed files, which keeps the report within a response.
+const CHANGED_FILES_BYTES_MAX: usize = 32 << 20;
 
 pub(super) async fn compare(
     ctx: &ServerContext,
@@ -83,9 +82,8 @@ pub(super) async fn compare(
             .iter_mut()
             .rev()
             .filter(|output| output.verdict == ReproductionVerdict::Different);
-        different
-            .take(LISTED_OUTPUTS_MAX)
-            .for_each(|output| list_changed_files(&store, &project, output));
+        let mut bytes_left = CHANGED_FILES_BYTES_MAX;
+        different.for_each(|output| list_changed_files(&store, &project, output, &mut bytes_left));
         report
     });
     listing.await.map_err(task_failed("compare the outputs"))
@@ -203,7 +201,12 @@ fn mounts(task: &Task) -> BTreeMap<&str, Option<Digest>> {
 
 /// Names the files that differ. The verdict rests on the digests, so it stands if a tree is
 /// unreadable.
-fn list_changed_files(store: &BlobStore, project: &ProjectName, output: &mut ComparedOutput) {
+fn list_changed_files(
+    store: &BlobStore,
+    project: &ProjectName,
+    output: &mut ComparedOutput,
+    bytes_left: &mut usize,
+) {
     let tree = |root: &str| store.listing(project, Digest::parse(root).ok()?).ok();
     let (Some(original), Some(reproduced)) = (tree(&output.original_root), tree(&output.root))
     else {
@@ -211,7 +214,11 @@ fn list_changed_files(store: &BlobStore, project: &ProjectName, output: &mut Com
     };
     let changed = changed_files(&original, &reproduced);
     output.changed_files_total = changed.len() as u64;
-    output.changed_files = changed.into_iter().take(CHANGED_FILES_MAX).map(str::to_owned).collect();
+    for path in changed {
+        let Some(rest) = bytes_left.checked_sub(path.len()) else { break };
+        *bytes_left = rest;
+        output.changed_files.push(path.to_owned());
+    }
 }
 
 fn changed_files<'a>(original: &'a TreeListing, reproduced: &'a TreeListing) -> BTreeSet<&'a str> {
