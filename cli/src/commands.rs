@@ -123,6 +123,7 @@ mod runs {
     pub(super) mod retry;
     pub(super) mod rm;
     pub(super) mod run;
+    mod series_parts;
     pub(super) mod sweep;
     pub(super) mod watch;
 }

@@ -8,15 +8,18 @@ mod comparison;
 mod tests;
 mod view;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use runyard_client::CommandContext;
+use runyard_client::{Client, CommandContext};
 use runyard_errors::{CliError, ExitOutcome, Result};
 use runyard_output::{escape_controls, shorten};
 use runyard_proto::v1;
 
 use self::comparison::{RunComparison, curve_matches_name};
+use super::series_parts::{fetch_in_parts, is_too_large};
 use crate::commands::stdin;
+
+const CHART_POINTS: u32 = 500;
 
 /// Arguments of `runyard compare`.
 #[derive(Debug, clap::Args)]
@@ -49,24 +52,28 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         targets.push(if is_mlflow_id { name } else { client.resolve_target(&name).await?.key() });
     }
 
-    let default_points = printer.default_limit(500);
-    let request = v1::CompareRunsRequest {
+    let default_points = printer.default_limit(CHART_POINTS);
+    let mut request = v1::CompareRunsRequest {
         project: client.project.clone(),
         targets,
         names: args.metrics.clone(),
         points_max: args.points.or(default_points).unwrap_or(0),
         whole: default_points.is_none(),
         summary_only: args.no_curves
-            || (printer.is_machine_readable() && !printer.is_structured_format()),
+            || ((printer.is_machine_readable() || default_points.is_none())
+                && !printer.is_structured_format()),
         changes: true,
         diffs: args.diff,
         ..v1::CompareRunsRequest::default()
     };
-    let read = client.read_slow(|client| {
-        let (mut experiments, request) = (client.experiments(), request.clone());
-        async move { experiments.compare_runs(request).await }
-    });
-    let mut response = read.await?;
+    let wants_all_points = request.whole && request.points_max == 0 && !request.summary_only;
+    let (mut response, lacks_points) = match fetch(&client, &request).await {
+        Err(error) if wants_all_points && is_too_large(&error) => {
+            request.points_max = CHART_POINTS;
+            (fetch(&client, &request).await?, true)
+        }
+        response => (response?, false),
+    };
 
     let notes: BTreeSet<&String> = response.items.iter().flat_map(|item| &item.notes).collect();
     notes.into_iter().for_each(|note| printer.warn(&format!("note: {}", escape_controls(note))));
@@ -76,8 +83,60 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         );
     }
     keep_named_metrics(&mut response, &args.metrics)?;
+    if lacks_points {
+        for (target, item) in request.targets.iter().zip(&mut response.items) {
+            Box::pin(complete_curves(&client, target, &mut item.curves)).await?;
+        }
+    }
     printer.show(&RunComparison { response, has_chosen_metrics: !args.metrics.is_empty() })?;
     Ok(ExitOutcome::OK)
+}
+
+async fn fetch(
+    client: &Client,
+    request: &v1::CompareRunsRequest,
+) -> Result<v1::CompareRunsResponse> {
+    let read = client.read_slow(|client| {
+        let (mut experiments, request) = (client.experiments(), request.clone());
+        async move { experiments.compare_runs(request).await }
+    });
+    read.await
+}
+
+/// Gives the downsampled `curves` of `target` all their points.
+async fn complete_curves(
+    client: &Client,
+    target: &str,
+    curves: &mut [v1::MetricCurve],
+) -> Result<()> {
+    let downsampled = curves.iter().filter(|curve| curve.count > curve.steps.len() as u64);
+    let wanted = Vec::from_iter(downsampled.map(|curve| (curve.task.clone(), curve.name.clone())));
+    let fetch_part = |part: String, names: Vec<String>| async move {
+        let request = v1::CompareRunsRequest {
+            project: client.project.clone(),
+            targets: vec![part],
+            names,
+            whole: true,
+            ..v1::CompareRunsRequest::default()
+        };
+        // The response also has the other metrics, without points.
+        fetch(client, &request).await.map(|response| {
+            let curves = response.items.into_iter().flat_map(|item| item.curves);
+            Vec::from_iter(curves.filter(|curve| request.names.contains(&curve.name)))
+        })
+    };
+
+    let id =
+        |curve: &v1::MetricCurve| (curve.task.clone(), curve.name.clone(), curve.source.clone());
+    let whole = fetch_in_parts(target, wanted, fetch_part).await?;
+    let mut whole = BTreeMap::from_iter(whole.into_iter().map(|curve| (id(&curve), curve)));
+    for curve in curves {
+        if let Some(whole_curve) = whole.remove(&id(curve)) {
+            // A curve's key depends on the other targets.
+            *curve = v1::MetricCurve { key: std::mem::take(&mut curve.key), ..whole_curve };
+        }
+    }
+    Ok(())
 }
 
 /// Removes the curves that `names` leaves out, if there are names.

@@ -4,6 +4,8 @@ mod diff;
 mod sparkline;
 mod utilization;
 
+use std::collections::BTreeMap;
+
 use runyard_client::{Client, CommandContext};
 use runyard_errors::{CliError, ExitOutcome, Result};
 use runyard_output::{
@@ -11,6 +13,8 @@ use runyard_output::{
 };
 use runyard_proto::v1;
 use serde_json::Value;
+
+use super::series_parts::{fetch_in_parts, is_too_large};
 
 /// Arguments of `runyard metrics`.
 #[derive(Debug, clap::Args)]
@@ -46,6 +50,8 @@ enum MetricsCommand {
 const POINTS_TABLE: u32 = 400;
 /// Asks for whole series, or an error.
 const POINTS_ALL: u32 = u32::MAX;
+/// The fewest points to request. Downsampling always keeps the last one.
+const POINTS_MIN: u32 = 2;
 
 /// Runs `runyard metrics`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
@@ -62,7 +68,12 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let points = args.points.unwrap_or(if prints_points { POINTS_ALL } else { POINTS_TABLE });
 
     loop {
-        let response = fetch_metrics(&client, &target, &args.names, points).await?;
+        let response = match fetch_metrics(&client, &target, &args.names, points).await {
+            Err(error) if points == POINTS_ALL && is_too_large(&error) => {
+                Box::pin(fetch_large_metrics(&client, &target, &args.names)).await?
+            }
+            response => response?,
+        };
         let missing: Vec<&str> = args
             .names
             .iter()
@@ -116,6 +127,30 @@ async fn fetch_metrics(
             async move { runs.metrics(request).await }
         })
         .await
+}
+
+/// Fetches all points in several requests.
+async fn fetch_large_metrics(
+    client: &Client,
+    target: &str,
+    names: &[String],
+) -> Result<v1::MetricsResponse> {
+    let mut response = fetch_metrics(client, target, names, POINTS_MIN).await?;
+    let wanted =
+        Vec::from_iter(response.series.iter().map(|it| (it.task.clone(), it.name.clone())));
+    let fetch = |part: String, names: Vec<String>| async move {
+        fetch_metrics(client, &part, &names, POINTS_ALL).await.map(|response| response.series)
+    };
+
+    let whole = fetch_in_parts(target, wanted, fetch).await?.into_iter();
+    let mut whole = BTreeMap::from_iter(whole.map(|it| ((it.task, it.name, it.source), it.points)));
+    for series in &mut response.series {
+        let key = (series.task.clone(), series.name.clone(), series.source.clone());
+        if let Some(points) = whole.remove(&key) {
+            series.points = points;
+        }
+    }
+    Ok(response)
 }
 
 fn task_name(series: &v1::Series) -> &str {

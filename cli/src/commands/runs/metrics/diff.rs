@@ -8,10 +8,7 @@ use runyard_output::{Cell, Column, Printable, RenderOptions, Table, number};
 use runyard_proto::v1;
 use serde_json::{Value, json};
 
-use super::{fetch_metrics, task_name};
-
-/// Points requested per series. Only the last is used, and downsampling always keeps it.
-const POINTS: u32 = 2;
+use super::{POINTS_MIN, fetch_metrics, task_name};
 
 /// Arguments of `runyard metrics diff`.
 #[derive(Debug, clap::Args)]
@@ -31,8 +28,8 @@ pub(super) async fn run(args: &Args, client: &Client, env: &CommandContext) -> R
     let (a, b) = (client.resolve_target(&args.a).await?, client.resolve_target(&args.b).await?);
     let (key_a, key_b) = (a.key(), b.key());
     let (metrics_a, metrics_b) = tokio::try_join!(
-        fetch_metrics(client, &key_a, &args.names, POINTS),
-        fetch_metrics(client, &key_b, &args.names, POINTS)
+        fetch_metrics(client, &key_a, &args.names, POINTS_MIN),
+        fetch_metrics(client, &key_b, &args.names, POINTS_MIN)
     )?;
 
     let diff = MetricsDiff {

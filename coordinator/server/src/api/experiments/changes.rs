@@ -45,6 +45,7 @@ pub(super) fn run_changes(
         snapshots_read: 0,
         snapshots_max: if is_whole { usize::MAX } else { SNAPSHOTS_MAX },
         entries_max: if is_whole { usize::MAX } else { ENTRIES_MAX / compared_runs },
+        value_bytes_max: if is_whole { usize::MAX } else { VALUE_BYTES_MAX },
         budget: wants_diffs.then(DiffBudget::new),
     };
     sides.iter().map(|side| side.as_ref().map(|side| comparer.compare(side))).collect()
@@ -168,13 +169,14 @@ struct RunComparer<'a> {
     snapshots_max: usize,
     /// The share of [`ENTRIES_MAX`] for each run.
     entries_max: usize,
+    value_bytes_max: usize,
     /// `None` if no diffs were requested.
     budget: Option<DiffBudget>,
 }
 
 impl RunComparer<'_> {
     fn compare(&mut self, side: &RunSide<'_>) -> RunChanges {
-        let mut inputs = changed_inputs(&self.base_inputs, &side.inputs());
+        let mut inputs = changed_inputs(&self.base_inputs, &side.inputs(), self.value_bytes_max);
         let input_count = inputs.len() as u32;
         inputs.truncate(self.entries_max);
 
@@ -215,9 +217,9 @@ impl RunComparer<'_> {
     }
 }
 
-fn changed_inputs(before: &RunInputs, after: &RunInputs) -> Vec<InputChange> {
+fn changed_inputs(before: &RunInputs, after: &RunInputs, bytes_max: usize) -> Vec<InputChange> {
     let text = |value: Option<&InputValue>| {
-        value.map_or_else(String::new, |value| truncate_with_ellipsis(&value.text, VALUE_BYTES_MAX))
+        value.map_or_else(String::new, |value| truncate_with_ellipsis(&value.text, bytes_max))
     };
 
     let keys: BTreeSet<_> = before.keys().chain(after.keys()).collect();

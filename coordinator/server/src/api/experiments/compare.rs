@@ -39,9 +39,17 @@ pub(super) async fn compare(
     let deadline = upload_deadline();
     let read =
         |target: String| read_target(ctx, &project, target, &query, &tracking_data, deadline);
-    let reads = stream::iter(request.targets).map(read).buffered(CONCURRENT_READS);
-    let (mut items, targets): (Vec<ComparedRun>, Vec<Option<CurveTarget>>) =
-        reads.try_collect().await?;
+    let mut reads = stream::iter(request.targets).map(read).buffered(CONCURRENT_READS);
+    let (mut items, mut targets, mut bytes) = (Vec::new(), Vec::new(), 0);
+    while let Some((item, target)) = reads.try_next().await? {
+        // The targets of a whole comparison share only this limit.
+        bytes += item.encoded_len();
+        if bytes > RESPONSE_BYTES_MAX {
+            return Err(too_large());
+        }
+        items.push(item);
+        targets.push(target);
+    }
     shorten_keys(&mut items);
 
     if request.changes || request.diffs {

@@ -73,9 +73,9 @@ impl CurveQuery {
                 0 => CURVE_POINTS_DEFAULT,
                 points => points as usize,
             },
-            points_max: if has_all_points { 2_000_000 } else { 250_000 } / target_count,
+            points_max: if has_all_points { 2_000_000 } else { 250_000 / target_count },
             gpu_points_max: 50_000 / target_count,
-            curves_max: if request.whole { 200_000 } else { 50_000 } / target_count,
+            curves_max: if request.whole { 200_000 } else { 50_000 / target_count },
             tasks_per_stage_max: unless_whole((1_000 / target_count).min(200)),
             mlflow_runs_max: unless_whole((1_000 / target_count).min(100)),
             detail_bytes_max: (128 << 20) / target_count as u64,
@@ -182,12 +182,12 @@ mod tests {
             CurveQuery::new(&request).expect("valid")
         };
         let fits = |query: CurveQuery| {
-            [query.check_points(1_000_001).is_ok(), query.omitted_curves_note("t-1", 1).is_ok()]
+            [query.check_points(2_000_001).is_ok(), query.omitted_curves_note("t-1", 1).is_ok()]
         };
         assert_eq!(fits(query(false, 0)), [true, true]);
         assert_eq!(fits(query(true, 500)), [true, false]);
         assert_eq!(fits(query(true, 0)), [false, false]);
-        assert!(query(true, 0).check_points(1_000_000).is_ok());
+        assert!(query(true, 0).check_points(2_000_000).is_ok());
     }
 
     #[test]

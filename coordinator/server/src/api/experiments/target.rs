@@ -32,6 +32,8 @@ pub(in crate::api) struct CurveTarget {
     view: Arc<StateView>,
     /// Views with the runs that produced the results of cached tasks, or inherited checkpoints.
     producers: BTreeMap<RunName, Arc<StateView>>,
+    /// The producers beyond [`PRODUCERS_MAX`].
+    unread_producers: BTreeSet<RunName>,
 }
 
 impl CurveTarget {
@@ -84,7 +86,14 @@ impl CurveTarget {
             }
         }
 
-        Ok(Self { ctx: ctx.clone(), project: project.clone(), text: text.into(), view, producers })
+        Ok(Self {
+            ctx: ctx.clone(),
+            project: project.clone(),
+            text: text.into(),
+            view,
+            producers,
+            unread_producers: runs,
+        })
     }
 
     pub(in crate::api) fn state(&self) -> &State {
@@ -108,11 +117,15 @@ impl CurveTarget {
         let (state, source, selection) = match self.series_source(task, selection) {
             Ok(source) => source,
             Err(producer) => {
+                let is_unread =
+                    producer.task.run().is_some_and(|run| self.unread_producers.contains(run));
+                let cause = if is_unread {
+                    format!("one request reads only {PRODUCERS_MAX} earlier runs; request it alone")
+                } else {
+                    format!("{producer} is gone")
+                };
                 let note = (!task.result.metrics.is_empty()).then(|| {
-                    format!(
-                        "{} has only last values: it is cached, and {producer} is gone",
-                        task.key
-                    )
+                    format!("{} has only last values: it is cached, and {cause}", task.key)
                 });
                 return Ok((TaskCurves::default(), Vec::from_iter(note)));
             }

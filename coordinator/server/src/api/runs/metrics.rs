@@ -24,7 +24,7 @@ const SERIES_POINTS_DEFAULT: usize = 10_000;
 /// Limit on the total points in a response. The more series there are, the fewer points each gets.
 const POINTS_MAX: usize = 1_000_000;
 /// Maximum number of series in one response.
-const RESPONSE_SERIES_MAX: usize = 50_000;
+const RESPONSE_SERIES_MAX: usize = 200_000;
 const ALL_STEPS: RangeInclusive<i64> = i64::MIN..=i64::MAX;
 
 pub(super) async fn metrics(

@@ -108,5 +108,5 @@ async fn runs_are_compared_with_the_first_also_if_it_is_archived_or_their_code_i
 fn input_of_unknown_content_is_never_called_equal() {
     let value = InputValue { text: "mount:/nas (content unknown)".into(), is_uncertain: true };
     let inputs = RunInputs::from([(("train".into(), "nas".into()), value)]);
-    assert_eq!(changed_inputs(&inputs, &inputs).len(), 1);
+    assert_eq!(changed_inputs(&inputs, &inputs, usize::MAX).len(), 1);
 }
