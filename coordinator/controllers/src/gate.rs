@@ -29,12 +29,9 @@ mod unopened_model;
 mod unused_weights;
 mod wear;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
 
-use futures::stream::{FuturesUnordered, StreamExt as _};
 use runyard_blobs::store::unless_unavailable;
 use runyard_leader::release::RunInState;
 use runyard_leader::requeue::Requeue;
@@ -45,81 +42,38 @@ use runyard_requests::grpc_status::{self, proposal_status, store_unavailable};
 use runyard_state::State;
 use runyard_state::entity::{Run, Task};
 use runyard_transport::task::blocking;
-use runyard_types::{Cause, Digest, TaskKey};
-use tokio::sync::watch;
+use runyard_types::{Cause, Digest, ProjectName, TaskKey};
 use tonic::Status;
 
-use self::child_process::CHILD_TIMEOUT;
 use self::decision::{decision_command, fail_command};
 use self::earlier_runs::LoadedRun;
 use self::judge::{Judgement, judge};
 use self::next_anchors::anchor_remarks;
 use self::prepare::{BaselineRuns, GateStep, awaits_baselines, baselines, prepare};
 use self::released_run::ReleasedRun;
-use crate::RETRY_INTERVAL;
 use crate::context::ControllerContext;
+use crate::{RETRY_INTERVAL, slow_steps};
 
-/// Number of gates evaluated concurrently. More than one, so that a gate that takes minutes does
+/// Number of [slots](slow_steps::run) for gates. More than one, so that a gate that takes minutes does
 /// not block others; but few, because each may use gigabytes of memory.
-const CONCURRENT_GATES_MAX: usize = 2;
-/// Minimum interval between checks for new gates while one is being evaluated.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const GATE_SLOTS: usize = 2;
 
 pub(crate) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
     let ctx = &ctx;
-    let mut changes = ctx.replicated.watch();
-    let mut view = ctx.replicated.local_view();
-    let mut in_progress = BTreeMap::<TaskKey, Instant>::new();
-    let mut steps = FuturesUnordered::new();
-    let mut waiting = undecided_gates(&view.state, &in_progress).into_iter();
-    let mut requeue = Requeue::OnChange;
-
-    loop {
-        // A search for the test can take hours, for which other gates must not wait.
-        while in_progress.values().filter(|start| start.elapsed() < CHILD_TIMEOUT).count()
-            < CONCURRENT_GATES_MAX
-            && let Some(key) = waiting.next()
-        {
-            in_progress.insert(key.clone(), Instant::now());
-            let view = Arc::clone(&view);
-            steps.push(async move { (advance(ctx, &view, &key).await, key) });
-        }
-
-        tokio::select! {
-            // Cancel-safe: unfinished steps stay in the set, and the other branch consumes nothing.
-            Some((step_requeue, key)) = steps.next() => {
-                in_progress.remove(&key);
-                let step_requeue = step_requeue.unwrap_or_else(|error| {
-                    tracing::warn!(gate = %key, %error, "gate step failed; will retry");
-                    Requeue::After(RETRY_INTERVAL)
-                });
-                if step_requeue != Requeue::OnChange {
-                    requeue = step_requeue;
-                }
-            }
-            // New gates may have appeared, or waiting ones may now be ready.
-            () = wait_for_change(&mut changes), if !steps.is_empty() => {
-                view = ctx.replicated.local_view();
-                waiting = undecided_gates(&view.state, &in_progress).into_iter();
-            }
-            else => return Ok(requeue),
-        }
-    }
+    let step = move |view: Arc<StateView>, (_, key): (ProjectName, TaskKey)| async move {
+        advance(ctx, &view, &key).await.unwrap_or_else(|error| {
+            tracing::warn!(gate = %key, %error, "gate step failed; will retry");
+            Requeue::After(RETRY_INTERVAL)
+        })
+    };
+    Ok(slow_steps::run(&ctx.replicated, GATE_SLOTS, undecided_gates, step).await)
 }
 
-/// Returns the undecided gates that are not in `in_progress`.
-fn undecided_gates(state: &State, in_progress: &BTreeMap<TaskKey, Instant>) -> Vec<TaskKey> {
+fn undecided_gates(state: &State) -> Vec<(ProjectName, TaskKey)> {
     let tasks = state.active_tasks.iter().filter_map(|key| state.tasks.get(key));
     let undecided =
         tasks.filter(|task| state.needs_verdict(task) && gate_of(state, task).is_some());
-    undecided.map(|task| task.key.clone()).filter(|key| !in_progress.contains_key(key)).collect()
-}
-
-/// Sleeps briefly, then waits for a state change.
-async fn wait_for_change(changes: &mut watch::Receiver<u64>) {
-    tokio::time::sleep(POLL_INTERVAL).await;
-    // Use a timeout, because some gates need rechecking even if nothing changes.
-    let _ = tokio::time::timeout(RETRY_INTERVAL, changes.changed()).await;
+    undecided.map(|task| (task.key.project.clone(), task.key.clone())).collect()
 }
 
 /// Advances a gate by one step, unless it has to wait. Returns when to check it again.

@@ -23,6 +23,7 @@ mod quotas;
 pub mod reencrypt;
 mod replay;
 pub mod resolve;
+mod slow_steps;
 pub mod storage_roots;
 pub mod sweep;
 mod task_code;

@@ -8,7 +8,7 @@ use runyard_blobs::store::unless_unavailable;
 use runyard_blobs::tree::{FileEntry, TreeListing};
 use runyard_leader::requeue::Requeue;
 use runyard_pipeline::Notify;
-use runyard_replication::ProposalError;
+use runyard_replication::{ProposalError, StateView};
 use runyard_requests::grpc_status::{proposal_status, store_unavailable, task_failed};
 use runyard_state::entity::{DataFiring, DataTrigger, DataTriggerKey, TriggerOwner};
 use runyard_state::{Command, CountNewRows, FiringWait, State};
@@ -20,40 +20,68 @@ use tonic::Status;
 
 use crate::context::ControllerContext;
 use crate::gate::row_count_job::{RowCount, count_rows};
+use crate::{RETRY_INTERVAL, slow_steps};
 
 /// Maximum size of a table that is counted. The child process holds it in memory.
 const FILE_BYTES_MAX: u64 = 1 << 30;
 const REASON_BYTES_MAX: usize = 800;
+/// Number of [slots](slow_steps::run) for counts.
+const COUNT_SLOTS: usize = 1;
 
 pub(crate) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
-    let view = ctx.replicated.local_view();
-    let state = &view.state;
-    let mut uncounted = Vec::new();
-    for (key @ (project, _), trigger) in &state.data_triggers.triggers {
-        for firing in &trigger.pending {
-            let wait = state.firing_wait(project, trigger, firing, state.clock.wall);
-            if wait == Some(FiringWait::Uncounted) {
-                uncounted.push((key.clone(), Arc::clone(trigger), firing.clone()));
+    let ctx = &ctx;
+    let step = move |view: Arc<StateView>, key: DataTriggerKey| async move {
+        match Box::pin(count_trigger(ctx, &view.state, &key)).await {
+            Ok(()) => Requeue::OnChange,
+            Err(error) => {
+                tracing::warn!(project = %key.0, %error, "failed to count new rows; will retry");
+                Requeue::After(RETRY_INTERVAL)
             }
         }
-    }
+    };
+    Ok(slow_steps::run(&ctx.replicated, COUNT_SLOTS, uncounted_triggers, step).await)
+}
 
-    for (key, trigger, firing) in uncounted {
-        let new_rows = count_firing(&ctx, state, &key, &trigger, &firing).await?;
+fn uncounted_triggers(state: &State) -> Vec<DataTriggerKey> {
+    let triggers = state.data_triggers.triggers.iter();
+    let due = triggers.filter(|(key, it)| !uncounted_firings(state, &key.0, it).is_empty());
+    due.map(|(key, _)| key.clone()).collect()
+}
+
+fn uncounted_firings(
+    state: &State,
+    project: &ProjectName,
+    trigger: &DataTrigger,
+) -> Vec<DataFiring> {
+    let uncounted = trigger.pending.iter().filter(|firing| {
+        state.firing_wait(project, trigger, firing, state.clock.wall) == Some(FiringWait::Uncounted)
+    });
+    uncounted.cloned().collect()
+}
+
+/// Proposes the counts that a trigger's firings wait for.
+async fn count_trigger(
+    ctx: &ControllerContext,
+    state: &State,
+    key: &DataTriggerKey,
+) -> Result<(), Status> {
+    let Some(trigger) = state.data_triggers.triggers.get(key) else { return Ok(()) };
+    for firing in uncounted_firings(state, &key.0, trigger) {
+        let new_rows = count_firing(ctx, state, key, trigger, &firing).await?;
         let alert = match new_rows {
             Ok(_) => None,
-            Err(_) => Some(webhooks(state, &key, &trigger).await),
+            Err(_) => Some(webhooks(state, key, trigger).await),
         };
 
         let DataFiring { number: firing, version, .. } = firing;
-        let count = CountNewRows { trigger: key, firing, version, new_rows, alert };
+        let count = CountNewRows { trigger: key.clone(), firing, version, new_rows, alert };
         match ctx.replicated.propose(Command::CountNewRows(count)).await {
             // A refusal means that a newer version has arrived.
             Ok(_) | Err(ProposalError::Refused(_)) => {}
             Err(error) => return Err(proposal_status(error)),
         }
     }
-    Ok(Requeue::OnChange)
+    Ok(())
 }
 
 /// Returns the number of new rows in a firing's version. The inner error says why it is unknown.

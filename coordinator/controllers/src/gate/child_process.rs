@@ -25,7 +25,7 @@ use super::live::run_job;
 use super::row_count_job::{RowCount, count_job_rows};
 
 /// Wall-clock timeout for the child.
-pub(super) const CHILD_TIMEOUT: Duration = Duration::from_secs(300);
+const CHILD_TIMEOUT: Duration = Duration::from_secs(300);
 /// Address space limit, in bytes.
 const MEMORY_BYTES_MAX: u64 = 4 << 30;
 /// CPU time limit, in seconds.

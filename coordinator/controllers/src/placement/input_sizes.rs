@@ -1,5 +1,6 @@
 //! Measures the inputs whose sizes placement needs.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use runyard_leader::input_sizes::InputFiles;
 use runyard_pipeline::IncludeFilter;
 use runyard_support::error_chain;
 use runyard_transport::task::blocking;
+use runyard_types::ProjectName;
 
 use crate::context::ControllerContext;
 
@@ -17,17 +19,26 @@ const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// Records the sizes of `inputs` in the soft state. Slow measurements continue in the background.
 pub(super) async fn measure(ctx: &ControllerContext, inputs: Vec<InputFiles>) {
-    let (store, soft_state) = (Arc::clone(&ctx.store), Arc::clone(&ctx.soft_state));
-    let measuring = blocking(move || {
-        for input in inputs {
-            let bytes = size(&store, &input).inspect_err(|error| {
-                tracing::debug!(root = %input.root, error, "failed to measure an input");
-            });
-            soft_state.record_input_size(&input, bytes.ok());
-        }
-        soft_state.wake_controllers();
-    });
-    let _ = tokio::time::timeout(PAUSE_MAX, measuring).await;
+    // A project's input must not wait behind the thousands of another's shards.
+    let mut by_project = BTreeMap::<ProjectName, Vec<InputFiles>>::new();
+    for input in inputs {
+        by_project.entry(input.project.clone()).or_default().push(input);
+    }
+
+    let mut measurements = Vec::new();
+    for inputs in by_project.into_values() {
+        let (store, soft_state) = (Arc::clone(&ctx.store), Arc::clone(&ctx.soft_state));
+        measurements.push(blocking(move || {
+            for input in inputs {
+                let bytes = size(&store, &input).inspect_err(|error| {
+                    tracing::debug!(root = %input.root, error, "failed to measure an input");
+                });
+                soft_state.record_input_size(&input, bytes.ok());
+            }
+            soft_state.wake_controllers();
+        }));
+    }
+    let _ = tokio::time::timeout(PAUSE_MAX, futures::future::join_all(measurements)).await;
 }
 
 /// Sums the sizes of the selected files. Reads only directories, and one at a time, because a whole
