@@ -1,6 +1,7 @@
 //! The handles that the controllers need from the coordinator.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use runyard_agents::callbacks::PendingCallbacks;
 use runyard_agents::connectivity::{ConnectivityContext, ConnectivityMonitor};
@@ -15,7 +16,9 @@ use runyard_proto::agent::CheckReport;
 use runyard_replication::ReplicatedState;
 use runyard_requests::audit::AuditLog;
 use runyard_requests::metrics::counters::EventCounters;
+use runyard_state::StageRef;
 use runyard_tracking::TrackingStore;
+use runyard_types::TaskKey;
 
 use crate::capture_writer::CaptureWriter;
 
@@ -34,6 +37,8 @@ pub struct ControllerContext {
     /// Results of connectivity probes between nodes.
     pub connectivity: Arc<ConnectivityMonitor>,
     pub capture_writer: Arc<CaptureWriter>,
+    /// The stages that wait tentatively, each with a twin of its shards. Only the resolver uses it.
+    pub tentative_twins: Arc<Mutex<BTreeMap<StageRef, TaskKey>>>,
     pub read_model: Arc<ReadModel>,
     pub identity: Arc<ClusterIdentity>,
     /// This coordinator's audit log.
@@ -43,6 +48,10 @@ pub struct ControllerContext {
 }
 
 impl ControllerContext {
+    pub(crate) fn lock_tentative_twins(&self) -> MutexGuard<'_, BTreeMap<StageRef, TaskKey>> {
+        self.tentative_twins.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Returns the subset of handles that makes up a [`HistoryContext`].
     pub fn history_context(&self) -> HistoryContext {
         HistoryContext {

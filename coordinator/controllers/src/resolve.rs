@@ -13,6 +13,7 @@ mod previous_inputs;
 mod rounds;
 mod selected_files;
 mod shards;
+mod twins;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,7 +34,7 @@ use runyard_stage_cache::result_key;
 use runyard_state::entity::{ResolvedInput, ResolvedSource, ResumePoint, Run, Task, TaskState};
 use runyard_state::{Command, Resolution, ResolveTasks, State};
 use runyard_transport::task::blocking;
-use runyard_types::{Cause, TaskKey, encode};
+use runyard_types::{Cause, Digest, TaskKey, encode};
 use tonic::Status;
 
 use self::built_in::BuiltInResolver;
@@ -62,6 +63,7 @@ pub(crate) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
         let state = Arc::clone(&ctx.replicated.local_view().state);
         ctx.fingerprint_lookups.retain_waiting_lookups(&state);
         ctx.soft_state.awaited_shards.retain_waiting(&state);
+        ctx.lock_tentative_twins().retain(|stage, _| state.resolvable_stages.contains(stage));
         if state.resolvable_stages.is_empty() {
             return Ok(Requeue::Idle);
         }
@@ -146,7 +148,7 @@ pub fn dry_run(
             let decision = decide(ctx, state, run, stage, task, &mut resolvers);
             let resolution = match decision {
                 Ok(
-                    ResolveDecision::Resolved(resolution) | ResolveDecision::Runs(resolution, _),
+                    ResolveDecision::Resolved(resolution) | ResolveDecision::Runs(resolution, ..),
                 ) => resolution,
                 // A built-in stage waits for results that a plan does not have.
                 Ok(ResolveDecision::Later) => continue,
@@ -214,8 +216,8 @@ impl<'f> ResolveContext<'f> {
 /// The result of resolving one task.
 enum ResolveDecision {
     Resolved(Resolution),
-    /// The task has to run, with these cache key inputs.
-    Runs(Resolution, CacheKeyInputs),
+    /// The task has to run, with these cache key inputs and this digest of its settings.
+    Runs(Resolution, CacheKeyInputs, Digest),
     /// A mount fingerprint, an image digest or a commit is still being looked up, or a built-in
     /// stage waits.
     Later,
@@ -236,7 +238,7 @@ fn decide(
         if matches!(decision, ResolveDecision::Runs(..)) {
             decision = decide_from(ctx, (state, run, stage, task), Some(point), resolvers)?;
         }
-        if let ResolveDecision::Runs(Resolution::Queue { reason, .. }, _) = &mut decision {
+        if let ResolveDecision::Runs(Resolution::Queue { reason, .. }, ..) = &mut decision {
             *reason = format!("resumes from {}", point.label());
         }
     }
@@ -433,7 +435,7 @@ fn decide_from(
     }
     components.0.insert(WITHOUT_FILES.to_owned(), String::new());
     let queued = Resolution::Queue { content_key, inputs, env: variables, reason };
-    Ok(ResolveDecision::Runs(queued, components))
+    Ok(ResolveDecision::Runs(queued, components, settings))
 }
 
 /// Says why a task runs. `changes` returns what has changed since it last ran, if it has.

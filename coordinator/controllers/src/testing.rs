@@ -29,6 +29,7 @@ impl From<PeerHandles> for ControllerContext {
             fingerprint_lookups: Arc::default(),
             connectivity: Arc::default(),
             capture_writer: Arc::default(),
+            tentative_twins: Arc::default(),
             counters: Arc::default(),
             read_model: Arc::new(ReadModel::open(&dir.join("read-model"))),
         }

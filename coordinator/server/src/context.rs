@@ -167,6 +167,7 @@ impl ServerContext {
             fingerprint_lookups: Arc::clone(&self.fingerprint_lookups),
             connectivity: Arc::clone(&self.connectivity),
             capture_writer: Arc::clone(&self.capture_writer),
+            tentative_twins: Arc::default(),
             read_model: Arc::clone(&self.read_model),
             identity: Arc::clone(&self.identity),
             audit: Arc::clone(&self.audit),

@@ -12,8 +12,10 @@ use runyard_state::{Resolution, StageRef, State};
 use runyard_types::{ProjectName, TaskKey};
 
 use super::lookup::StageMemo;
+use super::twins::{StageTwins, keeps_tentative_wait};
 use super::{ResolveContext, ResolveDecision, UncheckedResult, decide, resolve_approval};
 use crate::context::ControllerContext;
+use crate::task_code::TaskCode;
 
 /// What the rounds of one pass keep.
 #[derive(Default)]
@@ -31,7 +33,7 @@ pub(super) struct Rounds {
 struct StageTurn {
     memo: StageMemo,
     last_task: Option<TaskKey>,
-    twins: Vec<TaskKey>,
+    twins: StageTwins,
 }
 
 /// What the stages of one round share.
@@ -125,16 +127,29 @@ impl Rounds {
 
             let resolution = match decision {
                 Ok(ResolveDecision::Resolved(resolution)) => resolution,
-                Ok(ResolveDecision::Runs(resolution, components)) => {
+                Ok(ResolveDecision::Runs(resolution, components, settings)) => {
                     if task.shard.is_some()
-                        && let Resolution::Queue { content_key: Some(content_key), .. } =
-                            &resolution
-                        && let Some(twin) = underway
-                            .get_or_insert_with(|| ShardsUnderway::new(state))
-                            .find_twin_or_add(state, (run, stage, &**task), *content_key)
+                        && matches!(resolution, Resolution::Queue { content_key: Some(_), .. })
                     {
-                        twins.push(twin);
-                        continue;
+                        let (store, task) = (&*ctx.store, &**task);
+                        let code = TaskCode { store, run, stage, task: Some(task), planned: None };
+                        let underway = underway.get_or_insert_with(|| ShardsUnderway::new(state));
+                        let comparisons = &mut resolvers.memo.comparisons;
+                        let waits = unless_unavailable(|| {
+                            twins.wait_for_one(
+                                (state, underway),
+                                (task, settings),
+                                code,
+                                comparisons,
+                            )
+                        });
+                        let Some(waits) = waits else {
+                            self.awaits_store = true;
+                            return;
+                        };
+                        if waits {
+                            continue;
+                        }
                     }
                     // Later runs and plans explain cache misses from this history, so keep out the
                     // inputs of forks, of shells, of ad hoc commands and of reproductions of old runs.
@@ -152,7 +167,11 @@ impl Rounds {
             };
             items.push((task.key.clone(), resolution));
         }
-        ctx.soft_state.awaited_shards.set(key.clone(), twins);
+        ctx.soft_state.awaited_shards.set(key.clone(), twins.awaited);
+        match twins.tentative {
+            Some(twin) => ctx.lock_tentative_twins().insert(key.clone(), twin),
+            None => ctx.lock_tentative_twins().remove(key),
+        };
     }
 }
 
@@ -163,7 +182,8 @@ fn due_run<'s>(ctx: &ControllerContext, state: &'s State, key: &StageRef) -> Opt
     let waits = state.start_hold(run).is_some()
         || run.awaited_approver(&key.2).is_some()
         || run.cancelled.is_none()
-            && ctx.soft_state.awaited_shards.unfinished_twin(state, key).is_some();
+            && ctx.soft_state.awaited_shards.unfinished_twin(state, key).is_some()
+            && ctx.lock_tentative_twins().get(key).is_none_or(|it| keeps_tentative_wait(state, it));
     (!waits).then_some(run)
 }
 
@@ -172,7 +192,7 @@ mod tests {
     use runyard_state::entity::TaskResult;
     use runyard_state::{CancelRun, Command, ResolveTasks, SubmitRun};
     use runyard_test_state::{StateFixture, task};
-    use runyard_types::{Outcome, encode};
+    use runyard_types::{OpenedFiles, Outcome, TaskReads, encode};
 
     use super::*;
     use crate::resolve::resolve_all;
@@ -180,7 +200,7 @@ mod tests {
 
     const SHARDS: &str = "version: 3\nname: p\nstages:\n  a: { run: x, inputs: { d: 'file:d' }, for-each: d, outputs: { o: o } }\n";
 
-    fn submit(ctx: &ControllerContext, env: &mut StateFixture, change: fn(&mut SubmitRun)) {
+    fn submit(ctx: &ControllerContext, env: &mut StateFixture, change: impl Fn(&mut SubmitRun)) {
         let root = put_files(&ctx.store, &[("x", "1"), ("y", "2"), ("z", "3")]);
         env.submit_with(SHARDS, |run| {
             run.files.insert("d".to_owned(), root);
@@ -202,6 +222,82 @@ mod tests {
         [0, 1, 2].map(|index| env.state.tasks[&task(&format!("p-2/a[{index}]"))].state)
     }
 
+    /// Runs a shard of the first run, and caches its result.
+    fn finish_shard(
+        ctx: &ControllerContext,
+        env: &mut StateFixture,
+        index: u32,
+        result: TaskResult,
+    ) {
+        let attempt = env.place(&format!("p-1/a[{index}]"), &["n1"]);
+        let (done, started) = env.state.attempt(&attempt).expect("placed");
+        let run = env.state.runs.values().next().expect("a run");
+        let entry = runyard_stage_cache::StageCacheEntry::new(
+            &env.state,
+            (run, done, started),
+            result.clone(),
+        );
+        let key = done.content_key.expect("a key");
+        ctx.store.put_stage_cache_entry(&run.project, &key, &encode(&entry)).expect("written");
+        env.finish(attempt, Outcome::Succeeded, 0, result);
+    }
+
+    /// Submits a run, and then one that has changed or added the file `edited`.
+    fn submit_before_and_after_edit(ctx: &ControllerContext, env: &mut StateFixture, edited: &str) {
+        env.node("n1", &[]);
+        let mut files = BTreeMap::from([("a.py", "1"), ("serve.py", "1")]);
+        for _ in 0..2 {
+            let root = put_files(&ctx.store, &Vec::from_iter(files.clone()));
+            submit(ctx, env, |run| run.code_root = Some(root));
+            settle(ctx, env);
+            files.insert(edited, "2");
+        }
+    }
+
+    #[tokio::test]
+    async fn run_with_other_code_shares_the_shards_that_open_no_changed_file() {
+        use TaskState::{Queued, Succeeded, Waiting};
+        let files = Some(OpenedFiles(["a.py".to_owned()].into()));
+        let reads = Some(Box::new(TaskReads { files, ..TaskReads::default() }));
+        let result = TaskResult { reads, ..TaskResult::default() };
+
+        // The second run's states before each shard of the first, and after the last.
+        let shared = [
+            [Waiting; 3],
+            [Succeeded, Waiting, Waiting],
+            [Succeeded, Waiting, Waiting],
+            [Succeeded; 3],
+        ];
+        for (edited, expected) in [
+            ("README.md", shared),
+            ("serve.py", shared),
+            ("a.py", [[Waiting; 3], [Queued; 3], [Queued; 3], [Queued; 3]]),
+            ("new.py", [[Queued; 3]; 4]),
+        ] {
+            let (peer, mut env) = (TestPeer::new().await, StateFixture::new());
+            submit_before_and_after_edit(&peer.ctx, &mut env, edited);
+            let mut states = vec![second_run_states(&env)];
+            for index in 0..3 {
+                finish_shard(&peer.ctx, &mut env, index, result.clone());
+                settle(&peer.ctx, &mut env);
+                states.push(second_run_states(&env));
+            }
+            assert_eq!(states, expected, "{edited}");
+        }
+    }
+
+    #[tokio::test]
+    async fn run_with_other_code_does_not_wait_for_unknown_reads_once_all_shards_have_started() {
+        let (peer, mut env) = (TestPeer::new().await, StateFixture::new());
+        submit_before_and_after_edit(&peer.ctx, &mut env, "a.py");
+        for index in 0..3 {
+            assert_eq!(second_run_states(&env), [TaskState::Waiting; 3]);
+            env.place(&format!("p-1/a[{index}]"), &["n1"]);
+            settle(&peer.ctx, &mut env);
+        }
+        assert_eq!(second_run_states(&env), [TaskState::Queued; 3]);
+    }
+
     #[tokio::test]
     async fn second_run_waits_for_the_same_shards_and_runs_only_those_without_a_result() {
         for is_first_queued_earlier in [true, false] {
@@ -216,17 +312,7 @@ mod tests {
             settle(ctx, &mut env);
             assert_eq!(second_run_states(&env), [TaskState::Waiting; 3]);
 
-            let attempt = env.place("p-1/a[0]", &["n1"]);
-            let (done, started) = env.state.attempt(&attempt).expect("placed");
-            let run = env.state.runs.values().next().expect("a run");
-            let entry = runyard_stage_cache::StageCacheEntry::new(
-                &env.state,
-                (run, done, started),
-                TaskResult::default(),
-            );
-            let key = done.content_key.expect("a key");
-            ctx.store.put_stage_cache_entry(&project, &key, &encode(&entry)).expect("written");
-            env.finish(attempt, Outcome::Succeeded, 0, TaskResult::default());
+            finish_shard(ctx, &mut env, 0, TaskResult::default());
             let (run, principal) = ("p-1".parse().expect("a run"), "ann".to_owned());
             env.ok(Command::CancelRun(CancelRun {
                 project,
