@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
 use runyard_blobs::files::{FileListing, RootDir};
-use runyard_blobs::tree::{TreeBuilder, TreeError, TreeFile};
+use runyard_blobs::tree::{TreeBuilder, TreeError, TreeFile, TreeListing};
 use runyard_blobs::{
     Downloader, PublishedTree, RelPath, RemoteStore, TransferError, Tree, Uploader,
 };
@@ -81,7 +81,7 @@ pub(super) async fn load_part(
     downloader: &Downloader,
     root: Digest,
     worker_dir: &Path,
-) -> Result<(Tree, FolderManifest), TransferError> {
+) -> Result<(TreeListing, FolderManifest), TransferError> {
     // A listing has no chunk lists, which the other workers' shards would mostly account for.
     let tree = downloader.listing(root).await?;
     let mut manifest_only = tree.clone();
