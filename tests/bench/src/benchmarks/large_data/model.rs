@@ -7,6 +7,7 @@ use crate::BenchError;
 use crate::args::Args;
 use crate::cluster::BenchCluster;
 use crate::processes::own_cpu_seconds;
+use crate::serving::free_address;
 use crate::stats::{Threshold, goal, heading, line};
 
 /// The model is also the checkpoint. The training goes on for long enough that its save is noticed.
@@ -48,7 +49,9 @@ const AGENT_SECONDS_MAX: f64 = 8.0;
 pub(in crate::benchmarks) async fn measure(args: &Args) -> Result<(), BenchError> {
     let bytes = scaled(args, MODEL_BYTES);
     heading(&format!("a model of {:.0} MB from its training to its replica", bytes as f64 / MB));
-    let cluster = BenchCluster::start(args, 1, 4, "warn").await?;
+    let mut cluster = BenchCluster::start(args, 0, 0, "warn").await?;
+    // Only a gateway finds a replica ready.
+    cluster.add_gateway(free_address()?, /* gpus */ 0).await?;
     let repository = Repository::new(args, &PIPELINE.replace("BYTES", &bytes.to_string()))?;
     let daemons = [cluster.agents[0].id(), cluster.server.id()];
 
@@ -68,7 +71,7 @@ pub(in crate::benchmarks) async fn measure(args: &Args) -> Result<(), BenchError
 /// Returns the disk space of the store and the node. Hard links count once, and reflinks do not.
 fn disk_bytes(cluster: &BenchCluster) -> Result<u64, BenchError> {
     // `du` fails if a file vanishes under it, but still prints the total.
-    let folders = [cluster.server_dir(), cluster.agent_dir(0)];
+    let folders = [cluster.server_dir(), cluster.gateway_dir().join("..")];
     let printed = Command::new("du").arg("-skxc").args(folders).output()?.stdout;
     let printed = String::from_utf8_lossy(&printed);
     let total = printed.lines().last().and_then(|total| total.split_whitespace().next());
