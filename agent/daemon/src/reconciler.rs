@@ -264,6 +264,12 @@ fn report(
     status: WorkerStatus,
 ) {
     let handle = ctx.registry.get(key);
+    if let Some(handle) = &handle
+        && status.outcome.is_some()
+    {
+        handle.copy_wait.cancel();
+    }
+
     match &handle {
         Some(handle) if status.outcome.is_some() => match handle.completion_action(status) {
             CompletionAction::Report(status) => queue_status(ctx, key, Some(handle), status),

@@ -160,9 +160,8 @@ fn remove(ctx: &WorkerContext, job: &WorkerHandle) {
     let is_reusable =
         ctx.host.isolation.pid_namespace && is_host_process && is_trusted && was_started;
 
-    // Without a PID namespace, processes can outlive a shim that was killed.
-    let is_released = |shim: &WorkerDir| matches!(shim.state(), Ok(WorkerDirState::Released));
-    let has_no_processes = matches!(&shim, Ok(Some(shim)) if is_released(shim));
+    // This needs the shim's directory.
+    hand_on_snapshot_copy(ctx, job);
 
     let release_shim_dir = |shim: WorkerDir| {
         if is_reusable { ctx.host.shim_pool.recycle(&shim) } else { shim.remove() }
@@ -185,16 +184,24 @@ fn remove(ctx: &WorkerContext, job: &WorkerHandle) {
         }
     }
 
-    if let Some(copy) = job.take_snapshot_copy().filter(|_| has_no_processes) {
-        // A file can have only one watch, and the next worker needs its own.
-        drop(reads::take_snapshot_watch(job));
-        ctx.stores.files.keep_snapshot(*copy);
-    }
-
     let remove_folder = || remove_or_pool_folder(ctx, job, is_reusable);
     match &shared_files {
         Some(files) => files.remove_workspace(remove_folder),
         None => remove_folder(),
+    }
+}
+
+/// Moves the code of a worker without processes to the cache, if a later worker may reuse it. Blocks.
+pub(super) fn hand_on_snapshot_copy(ctx: &WorkerContext, job: &WorkerHandle) {
+    // Without a PID namespace, processes can outlive a shim that was killed.
+    let is_released = |shim: &WorkerDir| matches!(shim.state(), Ok(WorkerDirState::Released));
+    let has_no_processes =
+        || matches!(&job.open_shim_dir(&ctx.paths), Ok(Some(shim)) if is_released(shim));
+    let copy = job.snapshot_copy().take_if(|_| has_no_processes());
+    if let Some(copy) = copy {
+        // A file can have only one watch, and the next worker needs its own.
+        drop(reads::take_snapshot_watch(job));
+        ctx.stores.files.keep_snapshot(*copy);
     }
 }
 

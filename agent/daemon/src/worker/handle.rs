@@ -1,9 +1,10 @@
 //! The in-memory state of one worker, shared by the tasks that act on it.
 
+use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use runyard_agent_core::WorkerStatus;
 use runyard_blobs::RelPath;
@@ -50,6 +51,12 @@ pub(crate) struct WorkerHandle {
     /// Notices whether that server opens the model. Absent for an adopted worker.
     pub(super) model_watch: Mutex<Option<OpenWatch>>,
     pub(super) reads: ReadObserver,
+    /// The workspace's code, if a later worker may reuse it. The lock is held while files are examined.
+    snapshot_copy: Mutex<Option<Box<SnapshotCopy>>>,
+    /// That copy's intact paths after the worker's end, which no search for written files has to visit.
+    pub(super) intact_code: OnceLock<BTreeSet<String>>,
+    /// Cancelled once the successor gains nothing by waiting for that copy.
+    pub(crate) copy_wait: CancellationToken,
     pub(super) stall_timer: PreparationTimer,
     /// Cancels the preparation.
     pub(crate) cancel_prepare: CancellationToken,
@@ -104,8 +111,6 @@ struct WorkerHandleState {
     /// Protects the shared inputs from eviction. Present once the worker's large inputs are on the
     /// disk, even if all are copies.
     shared_files: Option<Arc<SharedFiles>>,
-    /// The workspace's code, if a later worker may reuse it.
-    snapshot_copy: Option<Box<SnapshotCopy>>,
     /// The workspace's fingerprint, if it came from the pool of reusable workspaces.
     fingerprint: Option<WorkspaceFingerprint>,
     gpu_share: ShareState,
@@ -166,6 +171,9 @@ impl WorkerHandle {
             server: None,
             model_watch: Mutex::default(),
             reads: ReadObserver::default(),
+            snapshot_copy: Mutex::default(),
+            intact_code: OnceLock::new(),
+            copy_wait: CancellationToken::new(),
             stall_timer: PreparationTimer::default(),
             cancel_prepare,
             fetch_counter: Arc::default(),
@@ -195,7 +203,6 @@ impl WorkerHandle {
                 adopted: None,
                 environment: None,
                 shared_files: None,
-                snapshot_copy: None,
                 fingerprint: None,
                 gpu_share: ShareState::default(),
             }),
@@ -293,12 +300,8 @@ impl WorkerHandle {
         self.with_state(|state| state.shared_files.take())
     }
 
-    pub(super) fn set_snapshot_copy(&self, copy: SnapshotCopy) {
-        self.with_state(|state| state.snapshot_copy = Some(Box::new(copy)));
-    }
-
-    pub(super) fn take_snapshot_copy(&self) -> Option<Box<SnapshotCopy>> {
-        self.with_state(|state| state.snapshot_copy.take())
+    pub(super) fn snapshot_copy(&self) -> MutexGuard<'_, Option<Box<SnapshotCopy>>> {
+        self.snapshot_copy.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn has_large_inputs(&self) -> bool {

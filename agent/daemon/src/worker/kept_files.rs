@@ -122,7 +122,9 @@ fn find_wandb_runs(
 ) -> (Vec<RelPath>, bool) {
     let started_ms = || worker.open_shim_dir(paths).ok()??.started_ms().ok()?;
     let workspace = worker.folder(paths).join(worker_layout::WORKSPACE_DIR);
-    let search = wandb_runs::Search { spec: &worker.spec(), has_succeeded, entries_max };
+    let intact_code = worker.intact_code.get();
+    let search =
+        wandb_runs::Search { spec: &worker.spec(), has_succeeded, entries_max, intact_code };
     search.run(&workspace, || started_ms().unwrap_or(0))
 }
 

@@ -7,7 +7,7 @@ use runyard_proto::agent as wire;
 use runyard_runtime::STALL_TIMEOUT;
 use runyard_runtime::workspace::Workspace;
 use runyard_transport::task::blocking;
-use runyard_types::Outcome;
+use runyard_types::{Outcome, WorkerKey};
 
 use super::large_inputs::TreePlacer;
 use super::model_places::{self, PlannedModels};
@@ -120,10 +120,25 @@ async fn cancel_when_stalled(ctx: &WorkerContext, job: &WorkerHandle) -> WorkerF
     ))
 }
 
+/// Waits for the copy of the snapshot that a queued worker's predecessor has. Each worker in the queue
+/// would otherwise write its own. This must hold no transfer's permit, which the predecessor needs.
+async fn wait_for_snapshot_copy(ctx: &WorkerContext, job: &WorkerHandle) {
+    let key = WorkerKey::parse(&job.key.attempt.task.project, &job.desired().after).ok();
+    let Some(predecessor) = key.and_then(|key| ctx.registry.get(&key)) else { return };
+    let spec = job.spec();
+    if !spec.code_root.is_empty()
+        && spec.code_root == predecessor.spec().code_root
+        && !predecessor.is_adopted()
+    {
+        predecessor.copy_wait.cancelled().await;
+    }
+}
+
 async fn materialise_workspace(
     ctx: &Arc<WorkerContext>,
     job: &Arc<WorkerHandle>,
 ) -> Result<PreparedWorker, WorkerFailure> {
+    wait_for_snapshot_copy(ctx, job).await;
     let spec = job.spec();
     let folder = job.folder(&ctx.paths);
     let desired = job.desired();
@@ -257,16 +272,18 @@ async fn fetch_all(
         // A fork exchanges no files with other workers, and a stage user's get a new owner at the start.
         let may_reuse = spec.cache_scope.is_empty() && ctx.stage_user(job).is_none();
         let project = job.key.attempt.task.project.as_str();
-        let copy =
+        let mut copy =
             may_reuse.then(|| ctx.stores.files.take_snapshot(project, &code, &work)).flatten();
+        if copy.is_none() {
+            job.copy_wait.cancel();
+        }
         let missing = copy.as_ref().map_or(&code, |(_, missing)| missing);
         job.fetch_counter.announce(missing.bytes());
         let fetched = downloader.fetch_listing(missing, &work).await;
         fetched.map_err(|error| fetch_failure("code", &error))?;
-        if let Some((copy, _)) = copy {
-            job.set_snapshot_copy(copy.record());
-        }
-        reads::watch_snapshot(job, &code, &work);
+        reads::watch_snapshot(job, &code, &work, copy.as_mut());
+        let recorded = copy.map(|(copy, _)| Box::new(copy.record()));
+        *job.snapshot_copy() = recorded;
     }
 
     let mut placer = TreePlacer::new(ctx, job);

@@ -220,24 +220,25 @@ fn redirect_torch_hub(
 
 /// Returns the names of the weights files at or below `root`.
 fn weights_in(root: &Path) -> Vec<OsString> {
-    let mut paths = vec![root.to_owned()];
+    let mut names: Vec<OsString> = root.file_name().map(OsStr::to_owned).into_iter().collect();
     let mut dirs = VecDeque::from([root.to_owned()]);
-    while paths.len() <= SEARCHED_ENTRIES_MAX
+    while names.len() <= SEARCHED_ENTRIES_MAX
         && let Some(dir) = dirs.pop_front()
     {
         let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
-        for entry in entries.take(SEARCHED_ENTRIES_MAX + 1 - paths.len()) {
+        for entry in entries.take(SEARCHED_ENTRIES_MAX + 1 - names.len()) {
             if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
                 dirs.push_back(entry.path());
             }
-            paths.push(entry.path());
+            names.push(entry.file_name());
         }
     }
 
-    let is_weights = |path: &&PathBuf| {
-        path.extension().and_then(OsStr::to_str).is_some_and(|it| WEIGHTS_EXTENSIONS.contains(&it))
-    };
-    paths.iter().filter(is_weights).filter_map(|path| Some(path.file_name()?.to_owned())).collect()
+    names.retain(|name| {
+        let extension = Path::new(name).extension().and_then(OsStr::to_str);
+        extension.is_some_and(|it| WEIGHTS_EXTENSIONS.contains(&it))
+    });
+    names
 }
 
 /// Returns the variables among which those of a library are, unless the stage chooses its cache.

@@ -143,8 +143,11 @@ pub(crate) async fn publish(
     report.has_files_to_keep |= kept_files::check(&ctx.paths, worker, end).await;
 
     mlflow_commit::commit_points(ctx, worker).await;
-    if !report.outputs.is_empty() {
-        save_report(&ctx.paths, worker, &report).await;
+    let is_saved = !report.outputs.is_empty() && save_report(&ctx.paths, worker, &report).await;
+    // Nothing reads the code again, not even the next agent process, and the next worker may start now.
+    if is_saved && !report.has_files_to_keep && worker.snapshot_copy().is_some() {
+        let (ctx, worker) = (ctx.clone(), worker.clone());
+        let _ = blocking(move || directory::hand_on_snapshot_copy(&ctx, &worker)).await;
     }
     mark_unsynced_output(worker, &report);
     ctx.outbox.update_later(&worker.key, |current| merge_final_report(current, report));
@@ -333,8 +336,9 @@ fn determine_outcome(
     Ok(outcome::adjust_for_save_request(outcome, save_reason, spec))
 }
 
-/// Saves the result before it is reported, since it would be costly to collect again.
-async fn save_report(paths: &AgentPaths, worker: &WorkerHandle, report: &WorkerReport) {
+/// Saves the result before it is reported, since it would be costly to collect again. Returns whether
+/// that succeeded.
+async fn save_report(paths: &AgentPaths, worker: &WorkerHandle, report: &WorkerReport) -> bool {
     let (folder, report) = (worker.folder(paths), report.clone());
     let saved = blocking(move || {
         directory::save_report(&folder, &report)
@@ -342,5 +346,7 @@ async fn save_report(paths: &AgentPaths, worker: &WorkerHandle, report: &WorkerR
     });
     if let Err(fault) = WorkerFailure::flatten(saved.await) {
         tracing::warn!(worker = %worker.key, reason = fault.reason, "failed to save worker result");
+        return false;
     }
+    true
 }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError};
 
 use runyard_blobs::TreeListing;
+use runyard_blobs::cache::SnapshotCopy;
 use runyard_transport::task::blocking;
 use runyard_types::{OpenedFiles, TaskReads};
 
@@ -24,14 +25,33 @@ fn is_observed(part: &WorkerHandle) -> bool {
 }
 
 /// Starts to watch the `code` that was just written to `work`. What the rest of the preparation opens
-/// counts too, such as requirements and test examples. Blocks.
-pub(super) fn watch_snapshot(part: &WorkerHandle, code: &TreeListing, work: &Path) {
-    if is_observed(part) {
-        let files = code.files.iter().map(|file| file.path.as_str().to_owned()).collect();
-        let limit = WATCHED_FILES_MAX.min(OpenWatch::spare_files() / 2);
-        let watch = SnapshotWatch::start(work, files, limit);
-        *part.reads.snapshot.lock().unwrap_or_else(PoisonError::into_inner) = watch;
+/// counts too, such as requirements and test examples. A reused `copy` comes with the files that it lacked,
+/// and may have the watch of its last worker. Blocks.
+pub(super) fn watch_snapshot(
+    part: &WorkerHandle,
+    code: &TreeListing,
+    work: &Path,
+    copy: Option<&mut (SnapshotCopy, TreeListing)>,
+) {
+    let earlier = copy.and_then(|(copy, missing)| {
+        let watch = copy.attachment.take()?.downcast::<SnapshotWatch>().ok()?;
+        Some((*watch, &*missing))
+    });
+    if !is_observed(part) {
+        return;
     }
+
+    let watch = match earlier {
+        Some((mut watch, missing)) => {
+            watch.resume(work, &missing.files.iter().map(|file| file.path.as_str()).collect());
+            Some(watch)
+        }
+        None => {
+            let files = code.files.iter().map(|file| file.path.as_str().to_owned()).collect();
+            SnapshotWatch::start(work, files, WATCHED_FILES_MAX.min(OpenWatch::spare_files() / 2))
+        }
+    };
+    *part.reads.snapshot.lock().unwrap_or_else(PoisonError::into_inner) = watch;
 }
 
 /// Keeps a README from counting because a `setup.py` has read it for its description. Blocks.
@@ -78,9 +98,18 @@ fn collect(worker: &WorkerHandle) -> TaskReads {
 
 /// Ends the watch on the snapshot of `part`. Returns `None` if it had none. Blocks.
 fn opened_files(part: &WorkerHandle) -> Option<OpenedFiles> {
-    let has_no_snapshot = part.spec().code_root.is_empty();
-    let opened = take_snapshot_watch(part).map(SnapshotWatch::finish);
-    opened.or_else(|| has_no_snapshot.then(OpenedFiles::default))
+    let Some(mut watch) = take_snapshot_watch(part) else {
+        return part.spec().code_root.is_empty().then(OpenedFiles::default);
+    };
+    let opened = watch.finish();
+
+    // An idle copy must not lower the limit of another snapshot's watch.
+    if OpenWatch::spare_files() / 2 >= WATCHED_FILES_MAX
+        && let Some(copy) = part.snapshot_copy().as_mut()
+    {
+        copy.attachment = Some(Box::new(watch));
+    }
+    Some(opened)
 }
 
 /// Returns whether [`after_exit`] has yet to run.

@@ -3,7 +3,7 @@
 //!
 //! The selection applies to the snapshot's listing, so the other files are never downloaded.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::path::Path;
 
 use runyard_blobs::tree::ContentRef;
@@ -67,8 +67,8 @@ fn remove_replaced(
     };
 
     // Paths at or below which nothing stays, and paths that must be free for a directory.
-    let mut replaced = HashSet::new();
-    let mut dirs: HashSet<String> = ancestors(folder).map(str::to_owned).collect();
+    let mut replaced = BTreeSet::new();
+    let mut dirs: BTreeSet<String> = ancestors(folder).map(str::to_owned).collect();
     let mut content: HashMap<String, ContentRef> = HashMap::new();
     let is_mount = input.tree.is_none();
     if is_mount || !stored_pipelines::merges_directory_inputs(spec) {
@@ -106,7 +106,7 @@ impl SnapshotChanges {
         spec: &WorkerSpec,
         inputs: &[PlannedInput],
     ) {
-        let mut paths = HashSet::new();
+        let mut paths = BTreeSet::new();
         let mut globs = Vec::new();
         for pattern_text in &spec.fresh_paths {
             if spec.results.contains(pattern_text) {
@@ -139,6 +139,7 @@ impl SnapshotChanges {
         let removed = tree.files.iter().map(|file| &file.path).filter(|path| is_fresh(path));
         let (placeholders, removed): (Vec<RelPath>, Vec<RelPath>) =
             removed.cloned().partition(|path| PLACEHOLDERS.contains(&name(path)));
+        let has_fresh_files = !removed.is_empty() || !placeholders.is_empty();
         if !removed.is_empty() {
             self.notices.push(format!(
                 "the stage starts without the snapshot's {}, because its outputs, results or \
@@ -161,8 +162,10 @@ impl SnapshotChanges {
 
         tree.dirs.retain(|dir| !is_removed(dir) || holds_build_file(dir));
         tree.links.retain(|link| !is_fresh(&link.path));
-        let build_files: HashSet<_> = self.build_files.iter().collect();
-        tree.files.retain(|file| !is_fresh(&file.path) || build_files.contains(&file.path));
+        if has_fresh_files {
+            let build_files: HashSet<_> = self.build_files.iter().collect();
+            tree.files.retain(|file| !is_fresh(&file.path) || build_files.contains(&file.path));
+        }
     }
 
     /// Returns whether [`Self::remove_build_files`] has anything to do.

@@ -5,10 +5,15 @@
 //! Only entries with their recorded change time are reused. Every change sets that time, and no stage can
 //! set it back.
 
+use std::any::Any;
 use std::collections::BTreeSet;
+use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::{MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
+
+use nix::fcntl::AtFlags;
+use nix::sys::stat::fstatat;
 
 use super::{BlobCache, unlink};
 use crate::files::{FileStat, RootDir};
@@ -30,6 +35,8 @@ pub struct SnapshotCopy {
     /// The metadata of the listing's directories and files, in its order, while they were intact.
     dirs: Vec<Option<FileStat>>,
     files: Vec<Option<FileStat>>,
+    /// What one worker leaves for the next with these files. It is dropped with the copy.
+    pub attachment: Option<Box<dyn Any + Send + Sync>>,
 }
 
 impl SnapshotCopy {
@@ -49,8 +56,69 @@ impl SnapshotCopy {
         self
     }
 
+    /// Returns the directories below which no entry was added, removed or replaced since
+    /// [`Self::record`]. Their files may have been modified.
+    pub fn unchanged_dirs(&self) -> BTreeSet<String> {
+        let unrecorded = self.recorded_files().filter(|(_, stat)| stat.is_none());
+        self.unchanged_dirs_without(unrecorded.map(|(path, _)| path))
+    }
+
+    /// Returns the directories in which nothing has changed since [`Self::record`], and the unchanged
+    /// files of the other directories.
+    pub fn intact_paths(&self) -> BTreeSet<String> {
+        let now = stat_all(&self.dir, self.recorded_files().map(|(path, _)| path));
+        let (intact, changed): (Vec<_>, Vec<_>) = (self.recorded_files().zip(now))
+            .map(|((path, then), now)| (path, now.is_some() && now == then))
+            .partition(|(_, is_intact)| *is_intact);
+
+        let mut paths = self.unchanged_dirs_without(changed.into_iter().map(|(path, _)| path));
+        for (file, _) in intact {
+            if !paths.contains(split(file.as_str()).0) {
+                paths.insert(file.as_str().to_owned());
+            }
+        }
+        paths
+    }
+
+    /// Returns the recorded metadata of the entries of `dirs`.
+    pub fn entries_of(&self, dirs: &BTreeSet<String>) -> Vec<(&RelPath, FileStat)> {
+        let entries = self.recorded_dirs().chain(self.recorded_files());
+        let inside = entries.filter(|(path, _)| dirs.contains(split(path.as_str()).0));
+        inside.filter_map(|(path, stat)| Some((path, stat?))).collect()
+    }
+
+    /// Returns the directories that have no changed directory, no link and none of `files` below them.
+    fn unchanged_dirs_without<'a>(
+        &'a self,
+        files: impl Iterator<Item = &'a RelPath>,
+    ) -> BTreeSet<String> {
+        let TreeListing { dirs, links, .. } = &self.listing;
+        let changed = (self.recorded_dirs().zip(stat_all(&self.dir, dirs.iter())))
+            .filter(|((_, then), now)| now.is_none() || now != then)
+            .map(|((dir, _), _)| dir);
+
+        let mut unchanged: BTreeSet<String> =
+            self.recorded_dirs().map(|(dir, _)| dir.as_str().to_owned()).collect();
+        for path in changed.chain(links.iter().map(|link| &link.path)).chain(files) {
+            let mut path = path.as_str();
+            while !path.is_empty() {
+                unchanged.remove(path);
+                path = split(path).0;
+            }
+        }
+        unchanged
+    }
+
+    fn recorded_dirs(&self) -> impl Iterator<Item = (&RelPath, Option<FileStat>)> {
+        self.listing.dirs.iter().zip(self.dirs.iter().copied())
+    }
+
+    fn recorded_files(&self) -> impl Iterator<Item = (&RelPath, Option<FileStat>)> {
+        self.listing.files.iter().map(|file| &file.path).zip(self.files.iter().copied())
+    }
+
     fn record_dirs(&mut self) {
-        self.dirs = self.listing.dirs.iter().map(|dir| stat_at(&self.dir, dir)).collect();
+        self.dirs = stat_all(&self.dir, self.listing.dirs.iter());
     }
 
     /// Moves the copy into `dest`. A directory moves as a whole, with any modified files, unless it or a
@@ -118,12 +186,13 @@ impl BlobCache {
             dir: dest.to_owned(),
             dirs: Vec::new(),
             files: vec![None; files.len()],
+            attachment: None,
         });
 
         let (dirs, links, nodes) = (dirs.clone(), links.clone(), BTreeSet::new());
         let mut missing = TreeListing { root: *root, dirs, files: Vec::new(), links, nodes };
-        for (file, stat) in files.iter().zip(&mut copy.files) {
-            let now = stat_at(dest, &file.path);
+        let found = stat_all(dest, files.iter().map(|file| &file.path));
+        for ((file, stat), now) in files.iter().zip(&mut copy.files).zip(found) {
             if now.is_none() || now != *stat {
                 unlink(now.map(|_| dest.join(file.path.as_str())));
                 *stat = None;
@@ -156,6 +225,32 @@ impl BlobCache {
 
 fn stat_at(dir: &Path, path: &RelPath) -> Option<FileStat> {
     nix::sys::stat::lstat(dir.join(path.as_str()).as_path()).ok().as_ref().map(FileStat::from_raw)
+}
+
+/// Returns the metadata of `paths`, following no symlink. Consecutive paths in one directory open it once.
+fn stat_all<'a>(dir: &Path, paths: impl Iterator<Item = &'a RelPath>) -> Vec<Option<FileStat>> {
+    let root = RootDir::open(dir).ok();
+    let open = |parent: &str| -> Option<OwnedFd> {
+        root.as_ref()?.open_dir(&RelPath::parse(parent).ok()?).ok()
+    };
+
+    let (mut open_path, mut open_dir) = ("", open(""));
+    let mut stats = Vec::new();
+    for path in paths {
+        let (parent, name) = split(path.as_str());
+        if parent != open_path {
+            (open_path, open_dir) = (parent, open(parent));
+        }
+        let stat =
+            open_dir.as_ref().and_then(|fd| fstatat(fd, name, AtFlags::AT_SYMLINK_NOFOLLOW).ok());
+        stats.push(stat.as_ref().map(FileStat::from_raw));
+    }
+    stats
+}
+
+/// Returns the parent and the name of `path`.
+fn split(path: &str) -> (&str, &str) {
+    path.rsplit_once('/').unwrap_or(("", path))
 }
 
 #[cfg(test)]
@@ -222,6 +317,21 @@ mod tests {
         assert!(!at("2/lib/new").exists() && at("host/deep/c").exists());
         cache.keep_snapshot(copy);
         assert_eq!(prepare(&cache, "a", &at("3")).1, [""; 0]);
+    }
+
+    #[test]
+    fn a_change_at_any_depth_leaves_a_directory_out_of_the_intact_paths() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let at = |path: &str| dir.path().join(path);
+        let cache = BlobCache::open(&at("cache"), 1_000).expect("opens");
+        let (copy, _) = prepare(&cache, "a", &at("1"));
+        fs::write(at("1/lib/a"), "edit").expect("written");
+        fs::write(at("1/old/deep/new"), "").expect("written");
+
+        assert_eq!(Vec::from_iter(copy.unchanged_dirs()), ["data", "data/val", "lib"]);
+        let intact = copy.intact_paths();
+        assert_eq!(copy.entries_of(&intact).len(), 1 + REUSED_FILES_MIN);
+        assert_eq!(Vec::from_iter(intact), ["data", "data/val", "lib/b", "old/deep/c", "train.py"]);
     }
 
     #[test]

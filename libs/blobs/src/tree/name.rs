@@ -81,7 +81,11 @@ impl RelPath {
         if self.0.len() + 1 + name.len() > PATH_BYTES_MAX {
             return Err(NameError::TooLong(escaped(&self.0)));
         }
-        Ok(Self(if self.0.is_empty() { name.to_owned() } else { format!("{}/{name}", self.0) }))
+        Ok(Self(if self.0.is_empty() {
+            name.to_owned()
+        } else {
+            [self.0.as_str(), "/", name].concat()
+        }))
     }
 
     /// Returns the path as a string, without a leading or trailing `/`.

@@ -157,7 +157,12 @@ fn new_offline_runs_are_kept_with_copies_of_their_saved_files_unless_an_output_h
 
     let workspace = scene.dir.path().join("space");
     let find = |has_succeeded, started_ms| {
-        let search = wandb_runs::Search { spec: &scene.spec, has_succeeded, entries_max: 100 };
+        let search = wandb_runs::Search {
+            spec: &scene.spec,
+            has_succeeded,
+            entries_max: 100,
+            intact_code: None,
+        };
         search.run(&workspace, || started_ms).0
     };
     assert!(find(true, 0).is_empty(), "the output has it");

@@ -8,13 +8,16 @@ mod companions;
 #[cfg(test)]
 mod tests;
 
+use std::cell::LazyCell;
 use std::collections::{BTreeSet, HashMap};
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use runyard_blobs::RelPath;
-use runyard_blobs::files::{ENVIRONMENT_MARKERS, ExcludeFilter, RootDir, TOOL_CACHES};
+use runyard_blobs::cache::SnapshotCopy;
+use runyard_blobs::files::{ENVIRONMENT_MARKERS, ExcludeFilter, FileStat, RootDir, TOOL_CACHES};
 use runyard_pipeline::output_path::{OutputMatcher, path_in_folder};
 use runyard_proto::agent::{KeepPlan, OutputSpec, WorkerSpec};
 use runyard_proto::unkept_notice::UNDECLARED_FILES;
@@ -56,7 +59,7 @@ const LOGGER_FILE: &str = "hparams.yaml";
 pub(in crate::worker) fn record_start_paths(paths: &AgentPaths, worker: &WorkerHandle) {
     let (folder, spec) = (worker.folder(paths), worker.spec());
     if is_checked(&spec) && starts_with_files(&spec) {
-        let _ = FileSearch::new(&folder, &spec).save_start_paths();
+        let _ = FileSearch::new(&folder, &spec).save_start_paths(worker.snapshot_copy().as_deref());
     }
 }
 
@@ -70,16 +73,21 @@ pub(in crate::worker) fn has_no_undeclared_files(
         || !FileSearch::new(&worker.folder(paths), &spec).may_find(super::QUICK_SEARCH_ENTRIES_MAX)
 }
 
-/// Returns whether a worker may have undeclared files.
+/// Returns whether an ended worker may have undeclared files.
 pub(in crate::worker) async fn may_have_undeclared_files(
     paths: &AgentPaths,
-    worker: &WorkerHandle,
+    worker: &Arc<WorkerHandle>,
 ) -> bool {
     let (folder, spec) = (worker.folder(paths), worker.spec());
     if !is_checked(&spec) {
         return false;
     }
-    let search = move || FileSearch::new(&folder, &spec).may_find(SEARCH_ENTRIES_MAX);
+    let worker = worker.clone();
+    let search = move || {
+        let intact = worker.snapshot_copy().as_deref().map(SnapshotCopy::intact_paths);
+        let intact_code = intact.map(|intact| worker.intact_code.get_or_init(|| intact));
+        FileSearch { intact_code, ..FileSearch::new(&folder, &spec) }.may_find(SEARCH_ENTRIES_MAX)
+    };
     blocking(search).await.unwrap_or(true)
 }
 
@@ -184,8 +192,6 @@ fn starts_with_files(spec: &WorkerSpec) -> bool {
 struct SearchFindings {
     /// Whether the search ended at its limit.
     is_truncated: bool,
-    /// The stamp of each path at the start.
-    start_paths: HashMap<String, String>,
     /// Why `SCRATCH_FILE` could not be used.
     scratch_error: Option<String>,
 }
@@ -199,6 +205,8 @@ struct FileSearch<'a> {
     input_paths: Vec<RelPath>,
     /// The paths and patterns of the outputs, the results and the checkpoint.
     kept_paths: Vec<RelPath>,
+    /// Paths at and below which the worker has changed nothing.
+    intact_code: Option<&'a BTreeSet<String>>,
 }
 
 impl<'a> FileSearch<'a> {
@@ -213,19 +221,33 @@ impl<'a> FileSearch<'a> {
             spec,
             input_paths: spec.inputs.iter().filter_map(|it| destination_of(it).ok()).collect(),
             kept_paths: kept.filter_map(|path| RelPath::parse(path).ok()).collect(),
+            intact_code: None,
         }
     }
 
-    fn save_start_paths(&self) -> Option<()> {
+    /// `copy` has the stamps for the directories that the preparation has left alone.
+    fn save_start_paths(&self, copy: Option<&SnapshotCopy>) -> Option<()> {
+        let known = match copy {
+            // Only an environment's build modifies files. The other steps replace them.
+            Some(copy) if self.spec.python.is_some() => copy.intact_paths(),
+            Some(copy) => copy.unchanged_dirs(),
+            None => BTreeSet::new(),
+        };
+
         // What an earlier attempt wrote counts as written by this one.
         let restored = crate::checkpoints::restored_paths(self.folder, self.spec);
         let mut listing = String::new();
-        let gaps = walk(&RootDir::open(&self.work).ok()?, &RelPath::default(), ENTRIES_MAX, |it| {
-            let stamp = it.entry.metadata().map(|file| stamp(&file)).unwrap_or_default();
-            if !restored.contains(it.path.as_str()) {
-                listing.extend([it.path.as_str(), "\0", &stamp, "\0"]);
+        let mut add = |path: &RelPath, stamp: &str| {
+            if !restored.contains(path.as_str()) {
+                listing.extend([path.as_str(), "\0", stamp, "\0"]);
             }
-            !self.is_ignored(it)
+        };
+        for (path, stat) in copy.map(|copy| copy.entries_of(&known)).unwrap_or_default() {
+            add(path, &recorded_stamp(stat));
+        }
+        let gaps = walk(&RootDir::open(&self.work).ok()?, &RelPath::default(), ENTRIES_MAX, |it| {
+            add(&it.path, &it.entry.metadata().map(|file| stamp(&file)).unwrap_or_default());
+            !known.contains(it.path.as_str()) && !self.is_ignored(it)
         });
 
         // With a partial list, code would count as new.
@@ -276,7 +298,7 @@ impl<'a> FileSearch<'a> {
                 .notes
                 .push(format!("there were too many files; left out all but the newest {kept}"));
         } else if self.spec.outputs.is_empty() {
-            companions::add(self, &found.start_paths, &mut source, files_max);
+            companions::add(self, &self.load_start_paths()?, &mut source, files_max);
         }
         let scratch_note = |error| format!("ignored `{SCRATCH_FILE}`: {error}");
         source.notes.extend(found.scratch_error.map(scratch_note));
@@ -295,13 +317,17 @@ impl<'a> FileSearch<'a> {
             return None;
         }
         let root = RootDir::open(&self.work).ok()?;
-        let start_paths = self.load_start_paths()?;
+        if starts_with_files(self.spec) && !self.folder.join(START_PATHS_FILE).exists() {
+            return None;
+        }
+        let start_paths = LazyCell::new(|| self.load_start_paths());
         let kept = Vec::from_iter(self.kept_paths.iter().map(|it| OutputMatcher::new(it.as_str())));
         let scratch = self.scratch_filter();
 
         let gaps = walk(&root, &RelPath::default(), entries_max, |found| {
             let path = found.path.as_str();
-            if kept.iter().any(|matcher| matcher.covers(path))
+            if self.intact_code.is_some_and(|intact| intact.contains(path))
+                || kept.iter().any(|matcher| matcher.covers(path))
                 || matches!(&scratch, Ok(Some(filter)) if filter.excludes(path, found.is_dir))
                 || self.is_ignored(found)
             {
@@ -312,6 +338,7 @@ impl<'a> FileSearch<'a> {
                 && let Ok(file) = found.entry.metadata()
                 && file.is_file()
                 && file.len() > 0
+                && let Some(start_paths) = &*start_paths
                 && start_paths.get(path) != Some(&stamp(&file))
             {
                 visit(&found.path, &file);
@@ -320,7 +347,7 @@ impl<'a> FileSearch<'a> {
         });
 
         let scratch_error = scratch.err();
-        Some(SearchFindings { is_truncated: gaps.is_truncated, start_paths, scratch_error })
+        Some(SearchFindings { is_truncated: gaps.is_truncated, scratch_error })
     }
 
     /// Returns whether an entry is an input, belongs to a tool, or has been read as metrics.
@@ -363,4 +390,10 @@ impl<'a> FileSearch<'a> {
 /// Returns a text that changes when the file is written.
 fn stamp(file: &Metadata) -> String {
     format!("{} {}.{}", file.len(), file.mtime(), file.mtime_nsec())
+}
+
+/// Returns the [`stamp`] of a file with the metadata `stat`.
+fn recorded_stamp(FileStat { size, modified_ns, .. }: FileStat) -> String {
+    const SECOND_NS: i64 = 1_000_000_000;
+    format!("{size} {}.{}", modified_ns.div_euclid(SECOND_NS), modified_ns.rem_euclid(SECOND_NS))
 }

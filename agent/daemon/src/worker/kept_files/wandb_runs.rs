@@ -1,6 +1,7 @@
 //! Finds the offline runs that W&B wrote into a workspace. Each is a directory
 //! `wandb/offline-run-*`, wherever `$WANDB_DIR` or the script put it.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -26,6 +27,8 @@ pub(super) struct Search<'a> {
     /// Whether the worker's outputs are stored, with any runs that are inside them.
     pub(super) has_succeeded: bool,
     pub(super) entries_max: usize,
+    /// Paths in the working directory at and below which the worker has changed nothing.
+    pub(super) intact_code: Option<&'a BTreeSet<String>>,
 }
 
 impl Search<'_> {
@@ -50,8 +53,11 @@ impl Search<'_> {
         let starts = starts.filter_map(|start| RelPath::parse(start).ok());
         for start in starts.filter(|start| !skipped_paths.contains(start)) {
             let gaps = walk(&root, &start, self.entries_max, |found| {
+                if !found.is_dir || self.is_intact(&found.path) {
+                    return false;
+                }
                 let (parent, name) = found.path.parent_and_name().unwrap_or_default();
-                if !found.is_dir || SKIPPED.contains(&name) || skipped_paths.contains(&found.path) {
+                if SKIPPED.contains(&name) || skipped_paths.contains(&found.path) {
                     return false;
                 }
 
@@ -64,6 +70,15 @@ impl Search<'_> {
         }
         runs.sort();
         (runs, is_truncated)
+    }
+
+    fn is_intact(&self, path: &RelPath) -> bool {
+        let (Some(intact), Some((WORK_DIR, inner))) =
+            (self.intact_code, path.as_str().split_once('/'))
+        else {
+            return false;
+        };
+        intact.contains(inner)
     }
 
     /// Returns the paths of the inputs, and of the outputs that are stored whole.

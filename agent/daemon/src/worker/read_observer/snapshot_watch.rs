@@ -51,13 +51,24 @@ impl SnapshotWatch {
         }
     }
 
-    /// Ends the watch, and returns the files that count as opened. Blocks.
-    pub(in crate::worker) fn finish(self) -> OpenedFiles {
-        let Self { watch, watched, unwatched: mut opened } = self;
-        for (path, was_opened) in watched.into_iter().zip(watch.finish()) {
+    /// Starts again for another worker, which has the same files in `work`, except that those at the
+    /// paths `replaced` are new. Blocks.
+    pub(in crate::worker) fn resume(&mut self, work: &Path, replaced: &BTreeSet<&str>) {
+        let has_ended = self.watch.ended();
+        for (index, (path, has_ended)) in self.watched.iter().zip(has_ended).enumerate() {
+            if has_ended || replaced.contains(path.as_str()) {
+                self.watch.restart(index, &work.join(path));
+            }
+        }
+    }
+
+    /// Returns the files that count as opened. Only [`Self::resume`] may follow. Blocks.
+    pub(in crate::worker) fn finish(&mut self) -> OpenedFiles {
+        let mut opened = self.unwatched.clone();
+        for (path, was_opened) in self.watched.iter().zip(self.watch.opened()) {
             if was_opened {
-                opened.0.insert(source_of(PathBuf::from(&path)).display().to_string());
-                opened.0.insert(path);
+                opened.0.insert(source_of(PathBuf::from(path)).display().to_string());
+                opened.0.insert(path.clone());
             }
         }
         opened
@@ -118,5 +129,17 @@ mod tests {
 
         let opened = Vec::from_iter(watch.finish().0);
         assert_eq!(opened, ["data/", bytecode, "lib/net.py", "linked", "moved"]);
+
+        // The old file still has a name, so its watch goes on.
+        fs_err::hard_link(at("lib/other.py"), at("old.py")).expect("linked");
+        fs_err::remove_file(at("lib/other.py")).expect("removed");
+        fs_err::write(at("lib/other.py"), "x").expect("written");
+        fs_err::rename(at("output"), at("moved")).expect("moved");
+        watch.resume(dir.path(), &BTreeSet::from(["lib/other.py"]));
+        for path in ["README.md", "lib/other.py", "linked"] {
+            fs_err::read(at(path)).expect("read");
+        }
+        let opened = Vec::from_iter(watch.finish().0);
+        assert_eq!(opened, ["README.md", "data/", "lib/other.py", "linked"]);
     }
 }

@@ -19,7 +19,7 @@ impl StartedWorker {
         let worker = Self { dir: tempfile::tempdir().expect("a folder"), spec };
         fs_err::create_dir_all(worker.search().work).expect("made");
         worker.write(code);
-        worker.search().save_start_paths().expect("saved");
+        worker.search().save_start_paths(None).expect("saved");
         worker
     }
 
@@ -99,6 +99,39 @@ fn new_and_rewritten_files_are_kept_beside_an_output() {
     worker.write(&["out/last.pt", "runs/best.pt", "old.pt", ".env", "runs/.a/b", "__pycache__/a"]);
     assert!(worker.search().may_find(SEARCH_ENTRIES_MAX));
     assert_eq!(worker.listed(true), ("old.pt runs/best.pt".to_owned(), String::new()));
+}
+
+#[test]
+fn stamps_of_a_snapshot_copy_tell_its_files_from_written_ones() {
+    use runyard_blobs::tree::ContentRef;
+    use runyard_blobs::{FileEntry, TreeListing};
+
+    let worker = StartedWorker::new(WorkerSpec::default(), &[]);
+    let path = |text: &str| RelPath::parse(text).expect("a path");
+    let id = runyard_types::Digest::of(b"code");
+    let chunks = ContentRef { size: 4, list_levels: 0, id };
+    let files = (0..200).map(|number| path(&format!("data/val/{number:03}")));
+    let code = TreeListing {
+        root: id,
+        dirs: vec![path("data"), path("data/val")],
+        files: files.map(|path| FileEntry { path, executable: false, size: 4, chunks }).collect(),
+        links: Vec::new(),
+        nodes: BTreeSet::new(),
+    };
+    let cache = runyard_blobs::cache::BlobCache::open(&worker.dir.path().join("cache"), 1_000);
+    let taken = cache.expect("opened").take_snapshot("a", &code, &worker.search().work);
+    code.files.iter().for_each(|file| worker.write_text(file.path.as_str(), "code"));
+    let copy = taken.expect("large").0.record();
+    worker.search().save_start_paths(Some(&copy)).expect("saved");
+
+    let may_find = || {
+        let intact = copy.intact_paths();
+        FileSearch { intact_code: Some(&intact), ..worker.search() }.may_find(SEARCH_ENTRIES_MAX)
+    };
+    assert!(!may_find());
+    worker.write_text("data/val/007", "edit");
+    assert!(may_find());
+    assert_eq!(worker.listed(false).0, "data/val/007");
 }
 
 #[test]
