@@ -35,6 +35,9 @@ pub(super) const DEMANDS_PER_STAGE_MAX: usize = 128;
 const PER_STAGE_AND_NODE_MAX: usize = 16;
 /// How often the whole queue is scanned when none of the first tasks of any stage can be placed.
 const FULL_SCAN_INTERVAL: Duration = Duration::from_secs(1);
+/// The same while tasks are prefetched. The queue then advances quickly, and its first tasks fail to
+/// fit only because the chains are full.
+const PREFETCHED_FULL_SCAN_INTERVAL: Duration = Duration::from_secs(10);
 /// How soon a task is considered again while the size of one of its inputs is unknown.
 const INPUT_SIZE_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum number of placements per Raft log entry.
@@ -80,15 +83,16 @@ pub fn place_queued_tasks(
     if placements.is_empty() && queue.is_truncated {
         // The omitted tasks may differ from those that did not fit, in their mounts or their failed
         // placements.
-        if soft_state.is_due("full queue scan", FULL_SCAN_INTERVAL) {
+        let interval =
+            if has_prefetched { PREFETCHED_FULL_SCAN_INTERVAL } else { FULL_SCAN_INTERVAL };
+        if soft_state.is_due("full queue scan", interval) {
             queue = demands_including(state, now, usize::MAX, &reserved_tasks);
             turns.put_granted_first(&mut queue.demands);
             add_inputs(soft_state, state, &mut fleet.nodes, &mut queue);
             (placements, plan) = plan_placements(state, &fleet, now, &queue.demands);
         } else {
-            queue.next_ready_in = Some(
-                queue.next_ready_in.map_or(FULL_SCAN_INTERVAL, |next| next.min(FULL_SCAN_INTERVAL)),
-            );
+            queue.next_ready_in =
+                Some(queue.next_ready_in.map_or(interval, |next| next.min(interval)));
         }
     }
     soft_state.set_input_prefetches(input_prefetches(soft_state, state, &plan));
