@@ -34,7 +34,8 @@ pub(super) struct QueuedLog {
 #[derive(Debug, Default)]
 pub(super) struct LogQueue {
     seen: BTreeSet<WorkerKey>,
-    /// Workers that wait behind another one, so that their agents have no log to stream yet.
+    /// Workers that wait behind another one, so that their agents have no log to stream yet, and the
+    /// short ones that they wait for, whose logs cost less to read once they have ended.
     prefetched: Vec<WorkerKey>,
     serial: VecDeque<WorkerKey>,
     concurrent: VecDeque<WorkerKey>,
@@ -67,10 +68,15 @@ impl LogQueue {
         self.seen.extend(selected.iter().cloned());
 
         for worker in std::mem::take(&mut self.prefetched).into_iter().chain(selected) {
-            let Some((attempt, _)) = state.worker(&worker) else { continue };
-            if self.expects_more && attempt.is_prefetched() {
+            let Some((attempt, placed)) = state.worker(&worker) else { continue };
+            let is_concurrent = request.together && attempt.outcome.is_none();
+            // A worker that turns out to be slow soon loses its successors, which are requeued.
+            let node = state.nodes.get(&placed.node);
+            let is_short =
+                node.is_some_and(|node| node.prefetch_successors.contains_key(&worker.attempt));
+            if self.expects_more && (attempt.is_prefetched() || is_concurrent && is_short) {
                 self.prefetched.push(worker);
-            } else if request.together && attempt.outcome.is_none() {
+            } else if is_concurrent {
                 self.concurrent.push_back(worker);
             } else {
                 self.serial.push_back(worker);
@@ -131,7 +137,7 @@ mod tests {
 
     use runyard_requests::names;
     use runyard_test_state::StateFixture;
-    use runyard_types::{Outcome, ProjectName};
+    use runyard_types::{NodeName, Outcome, ProjectName};
 
     use super::*;
 
@@ -149,7 +155,11 @@ mod tests {
         env.finish(a, Outcome::Succeeded, 0, Default::default());
         let mut earlier = env.state.clone();
         let waiting = Arc::make_mut(earlier.tasks.get_mut(&c.task).expect("a task"));
-        waiting.attempts[0].predecessor = Some(b);
+        waiting.attempts[0].predecessor = Some(b.clone());
+        let mut chained = earlier.clone();
+        let name: NodeName = "n1".parse().expect("a name");
+        let node = Arc::make_mut(chained.nodes.get_mut(&name).expect("a node"));
+        node.prefetch_successors.insert(b, c);
 
         let request = LogsRequest { follow: true, together: true, ..LogsRequest::default() };
         let mut queue = LogQueue::default();
@@ -161,9 +171,10 @@ mod tests {
             let logs = std::iter::from_fn(|| queue.take(state, &request, may_be_serial));
             logs.map(|log| log.worker.to_string()).collect::<Vec<_>>()
         };
+        assert_eq!(take_all(&chained, false), [""; 0]);
         assert_eq!(take_all(&earlier, false), ["p-1/b.1:0"]);
         assert_eq!(take_all(&earlier, true), ["p-1/a.1:0"]);
         assert_eq!(take_all(&env.state, true), ["p-1/c.1:0"]);
-        assert_eq!(intervals[1], intervals[2] + PREFETCH_DELAY_PER_WORKER);
+        assert_eq!(intervals[2], intervals[3] + PREFETCH_DELAY_PER_WORKER);
     }
 }
