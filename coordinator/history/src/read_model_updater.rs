@@ -17,6 +17,8 @@ use crate::read_model::error::ReadModelError;
 
 /// Minimum interval between updates.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(100);
+/// How many such intervals an update may wait while tasks run and the state itself has all that is new.
+const BUSY_INTERVALS_MAX: u32 = 20;
 /// Initial retry delay after a failure. It doubles with each further failure.
 const RETRY_MIN: Duration = Duration::from_millis(100);
 /// Maximum retry delay.
@@ -71,6 +73,7 @@ async fn index_events(
         let is_state_current = is_state_current.load(Ordering::Relaxed);
         let view = ctx.replicated.local_view();
 
+        let (archives, events_floor) = (view.state.archives.clone(), view.state.events_floor);
         let read_model = Arc::clone(&ctx.read_model);
         let source = source.clone();
         let store = Arc::clone(&ctx.store);
@@ -93,9 +96,21 @@ async fn index_events(
         failures = 0;
 
         // Each batch wakes every database thread, so wait and combine many changes into one batch.
+        // Queries need the read model only for what has left the state.
+        let batching_pause = async {
+            for _ in 0..BUSY_INTERVALS_MAX {
+                tokio::time::sleep(UPDATE_INTERVAL).await;
+                let view = ctx.replicated.local_view();
+                let has_left =
+                    view.state.archives != archives || view.state.events_floor != events_floor;
+                if has_left || !is_state_current || view.state.active_tasks.is_empty() {
+                    break;
+                }
+            }
+        };
         tokio::select! {
-            // Cancel-safe: a timer, a `Notify` that stores its permit, and a cancellation token.
-            () = tokio::time::sleep(UPDATE_INTERVAL) => {}
+            // Cancel-safe: timers, a `Notify` that stores its permit, and a cancellation token.
+            () = batching_pause => {}
             () = ctx.read_model.corruption_detected.notified() => continue,
             () = stop.cancelled() => break,
         }
