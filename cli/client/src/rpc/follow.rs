@@ -31,7 +31,7 @@ const QUEUE_CAPACITY: usize = 256;
 /// Delay after an event, so that a burst of changes causes a single fetch.
 const DEBOUNCE_DELAY: Duration = Duration::from_millis(50);
 /// A fetch returns every task, so a large run's delay is this much for each, up to `DEBOUNCE_DELAY_MAX`.
-const DEBOUNCE_DELAY_PER_TASK: Duration = Duration::from_millis(1);
+const DEBOUNCE_DELAY_PER_TASK: Duration = Duration::from_millis(2);
 const DEBOUNCE_DELAY_MAX: Duration = Duration::from_secs(2);
 /// How often to fetch the state without an event, in case one was missed.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -279,7 +279,7 @@ mod tests {
 
     #[test]
     fn larger_runs_are_fetched_less_often() {
-        let delays = [0, 50, 500, usize::MAX].map(|tasks| debounce_delay(tasks).as_millis());
+        let delays = [0, 25, 250, usize::MAX].map(|tasks| debounce_delay(tasks).as_millis());
         assert_eq!(delays, [50, 50, 500, 2_000]);
     }
 
