@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use prost::Message as _;
+use runyard_leader::reports::delay::may_delay;
 use runyard_proto::agent::{FromAgent, Hello, Report, from_agent};
 use runyard_requests::auth::revocation::StreamOwner;
 use runyard_support::wall_ms;
@@ -26,6 +27,8 @@ const REPORT_BATCH_INTERVAL: Duration = Duration::from_millis(3);
 const PREFETCHED_BATCH_INTERVAL: Duration = Duration::from_millis(20);
 /// How long reports that only announce started work are held for batching.
 const PROGRESS_BATCH_INTERVAL: Duration = Duration::from_millis(15);
+/// How long reports are held while the node's prefetched tasks advance without the leader.
+const DELAY_MAX: Duration = Duration::from_millis(250);
 /// How long the uncommitted part of a report waits for the next report before it is retried alone.
 const UNCOMMITTED_RETRY_DELAY: Duration = Duration::from_secs(1);
 
@@ -77,11 +80,14 @@ pub(crate) async fn receive_agent_reports(
         };
         let is_retry_only = next.is_none();
         let batch_started_at = tokio::time::Instant::now();
+        let mut may_wait = pending_reports.is_empty();
 
         while let Some(message) = next.take() {
             match message {
                 Some(Ok(SessionMessage::Report { report, length })) => {
                     bytes += length;
+                    may_wait =
+                        may_wait && may_delay(&ctx.replicated.local_view().state, &node, &report);
                     pending_reports.push(*report);
                 }
                 // A hello ends the batch, so that it is applied in order.
@@ -89,7 +95,7 @@ pub(crate) async fn receive_agent_reports(
                     new_hello = Some(hello);
                     break;
                 }
-                Some(Ok(SessionMessage::Unknown)) => {}
+                Some(Ok(SessionMessage::Unknown)) => may_wait = false,
                 Some(Err(error)) => {
                     tracing::info!(%node, session, %error, "session failed");
                     break 'session;
@@ -102,7 +108,9 @@ pub(crate) async fn receive_agent_reports(
 
             // Batch further reports into the same log entry. A worker that just started may finish
             // soon.
-            let deadline = if pending_reports.iter().all(ingest::has_only_progress_updates) {
+            let deadline = if may_wait {
+                batch_started_at + DELAY_MAX
+            } else if pending_reports.iter().all(ingest::has_only_progress_updates) {
                 batch_started_at + PROGRESS_BATCH_INTERVAL
             } else {
                 last_ingested_at.map_or(batch_started_at, |at| at + batch_interval(&ctx, &node))

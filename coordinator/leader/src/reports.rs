@@ -2,6 +2,7 @@
 
 pub mod checkpoints;
 pub mod convert;
+pub mod delay;
 pub mod devices;
 pub(crate) mod exit;
 #[cfg(test)]

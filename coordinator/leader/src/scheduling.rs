@@ -10,7 +10,7 @@ mod locality;
 pub(crate) mod maintenance;
 pub mod placement;
 pub(crate) mod preempt;
-mod prefetch;
+pub(crate) mod prefetch;
 pub mod queue_report;
 mod running_workers;
 pub mod sharing;

@@ -54,7 +54,7 @@ pub(super) fn prefetch_placements<'a>(
 
         // Refill chains in batches, because each log entry and each desired set has a cost.
         let full_depth = chain_depth(state, task);
-        let limit = if placements.is_empty() { full_depth / 2 + 1 } else { full_depth };
+        let limit = if placements.is_empty() { refill_limit(full_depth) } else { full_depth };
         let Some((waiting_count, node, predecessor)) =
             tails.pop_first().filter(|(waiting_count, ..)| *waiting_count < limit)
         else {
@@ -99,6 +99,23 @@ pub(super) fn overdue_requeue_commands(state: &State, now: DurationMs) -> Vec<Co
         }
     }
     commands
+}
+
+/// Returns whether the chain of the attempt `key` of `task` is due for a refill once that is released.
+pub(crate) fn needs_refill_after(
+    state: &State,
+    node: &Node,
+    task: &Task,
+    key: &AttemptKey,
+) -> bool {
+    // The first successor then holds the allocation.
+    let waiting_count = attempts_queued_behind(node, key).skip(1).count();
+    waiting_count < refill_limit(chain_depth(state, task))
+}
+
+/// Returns the number of waiting attempts below which a chain is refilled.
+fn refill_limit(full_depth: usize) -> usize {
+    full_depth / 2 + 1
 }
 
 /// Returns how many tasks like `task` may wait for one allocation.
