@@ -21,7 +21,7 @@ use tonic::Status;
 use super::derived::{DerivedData, LISTED_MAX};
 use super::explain::ranked_keeper;
 use super::job::{StorageJob, UNKNOWN_SIZE};
-use super::walk::{RootKey, roots_containing, roots_error_to_status, visit_chunks};
+use super::walk::{RootKey, RootSearch, roots_error_to_status, visit_chunks};
 use crate::api::nodes::cache::erase_copies;
 use crate::context::ServerContext;
 
@@ -104,20 +104,9 @@ fn survey(
     removed: &RemovedVersions,
 ) -> Result<(RemovalReport, ChunkSet), Status> {
     let sources = RootSources::load(state, store).map_err(|error| roots_error_to_status(&error))?;
-    let visit_roots = |visit: &mut dyn FnMut(StorageRoot<'_>)| {
-        sources.visit_roots(project, visit).map_err(|error| roots_error_to_status(&error))
-    };
 
     job.begin_step("listing what was derived from it".to_owned(), UNKNOWN_SIZE)?;
     let mut derived = DerivedData::find(state, store, project, &removed.versions, &removed.roots)?;
-    let (mut root_keys, mut version_roots) = (BTreeSet::new(), BTreeSet::new());
-    visit_roots(&mut |root| {
-        derived.add_if_derived(project, &root);
-        root_keys.insert((root.digest, root.shape));
-        if matches!(root.kind, StorageKind::Models | StorageKind::Datasets) {
-            version_roots.insert((root.digest, root.shape));
-        }
-    })?;
 
     job.begin_step("looking for data that shares its bytes".to_owned(), UNKNOWN_SIZE)?;
     let mut chunks: ChunkSet = store.new_chunk_set(project);
@@ -127,20 +116,34 @@ fn survey(
     for root in removed.roots.iter().chain(copies.map(|(_, root)| root)) {
         visit_chunks(&mut walk, (*root, BlobShape::Tree), |chunk| chunks.insert(chunk))?;
     }
-    let mut shared =
-        SharedChunks::find(job, store, project, &mut chunks, &root_keys, &version_roots)?;
 
+    let mut shared = SharedChunks::new(job, store, project);
     // By name, because a keeper such as a backup can have several roots.
     let mut keepers: BTreeMap<String, (u64, RemainingData)> = BTreeMap::new();
-    visit_roots(&mut |root| {
-        let Some(bytes) = shared.bytes_by_root.get(&(root.digest, root.shape)) else { return };
-        derived.add_if_later_version(&removed.versions, &root);
-        let (rank, keeper) = ranked_keeper(&root);
-        let (_, remaining) = keepers
-            .entry(keeper.name.clone())
-            .or_insert((rank, RemainingData { keeper: Some(keeper), bytes: 0 }));
-        remaining.bytes = remaining.bytes.max(*bytes);
-    })?;
+    let mut failure: Option<Status> = None;
+    // One visit serves both lists, because each visit decodes the archive and the stage cache.
+    let listing = sources.visit_roots(project, &mut |root| {
+        if failure.is_some() {
+            return;
+        }
+        derived.add_if_derived(project, &root);
+        match shared.add_root(&root, &mut chunks) {
+            Ok(0) => {}
+            Ok(bytes) => {
+                derived.add_if_later_version(&removed.versions, &root);
+                let (rank, keeper) = ranked_keeper(&root);
+                let (_, remaining) = keepers
+                    .entry(keeper.name.clone())
+                    .or_insert((rank, RemainingData { keeper: Some(keeper), bytes: 0 }));
+                remaining.bytes = remaining.bytes.max(bytes);
+            }
+            Err(status) => failure = Some(status),
+        }
+    });
+    listing.map_err(|error| roots_error_to_status(&error))?;
+    if let Some(status) = failure {
+        return Err(status);
+    }
     let mut keepers: Vec<_> = keepers.into_values().collect();
     keepers.sort_by_key(|(rank, remaining)| Reverse((remaining.bytes, *rank)));
 
@@ -161,46 +164,55 @@ fn survey(
 }
 
 /// The chunks of the removed data that roots still reach.
-struct SharedChunks {
+struct SharedChunks<'a> {
+    store: &'a BlobStore,
+    project: &'a ProjectName,
+    search: RootSearch<'a>,
     kept: ChunkSet,
     /// Those that a remaining model or dataset version has.
     in_versions: ChunkSet,
-    bytes_by_root: HashMap<RootKey, u64>,
+    /// The results of `add_root`, by the root and whether it is a version's.
+    bytes_by_root: HashMap<(RootKey, bool), u64>,
 }
 
-impl SharedChunks {
-    fn find(
-        job: &StorageJob,
-        store: &BlobStore,
-        project: &ProjectName,
-        removed: &mut ChunkSet,
-        roots: &BTreeSet<RootKey>,
-        version_roots: &BTreeSet<RootKey>,
-    ) -> Result<Self, Status> {
-        let sharing_roots = roots_containing(job, store, project, roots, |chunk| {
-            Ok((removed.contains(chunk)? && store.is_chunk_stored(project, chunk)?).then_some(()))
+impl<'a> SharedChunks<'a> {
+    fn new(job: &'a StorageJob, store: &'a BlobStore, project: &'a ProjectName) -> Self {
+        Self {
+            store,
+            project,
+            search: RootSearch::new(job, store, project),
+            kept: store.new_chunk_set(project),
+            in_versions: store.new_chunk_set(project),
+            bytes_by_root: HashMap::new(),
+        }
+    }
+
+    /// Adds the chunks of `removed` that `root` reaches, and returns their stored size.
+    fn add_root(&mut self, root: &StorageRoot<'_>, removed: &mut ChunkSet) -> Result<u64, Status> {
+        let key = (root.digest, root.shape);
+        let is_version = matches!(root.kind, StorageKind::Models | StorageKind::Datasets);
+        if let Some(bytes) = self.bytes_by_root.get(&(key, is_version)) {
+            return Ok(*bytes);
+        }
+
+        let mut chunks: ChunkSet = self.store.new_chunk_set(self.project);
+        self.search.visit(key, |chunk| {
+            let is_removed = removed.contains(chunk)?;
+            if is_removed {
+                chunks.insert(chunk)?;
+            }
+            Ok(is_removed)
         })?;
 
-        let new_set = || store.new_chunk_set(project);
-        let mut shared =
-            Self { kept: new_set(), in_versions: new_set(), bytes_by_root: HashMap::new() };
-        for root in sharing_roots.into_keys() {
-            job.record_progress(0)?;
-            let (mut chunks, is_version) = (new_set(), version_roots.contains(&root));
-            visit_chunks(&mut ChunkWalk::new(store, project), root, |chunk| {
-                if removed.contains(chunk)? {
-                    chunks.insert(chunk)?;
-                    shared.kept.insert(chunk)?;
-                    if is_version {
-                        shared.in_versions.insert(chunk)?;
-                    }
-                }
-                Ok(())
-            })?;
-
-            let bytes = store.stored_bytes_of(project, &mut chunks).map_err(store_status)?;
-            shared.bytes_by_root.insert(root, bytes);
+        let bytes = self.store.stored_bytes_of(self.project, &mut chunks).map_err(store_status)?;
+        // A root keeps nothing if all these chunks are gone.
+        if bytes > 0 {
+            self.kept.insert_all(&mut chunks).map_err(store_status)?;
+            if is_version {
+                self.in_versions.insert_all(&mut chunks).map_err(store_status)?;
+            }
         }
-        Ok(shared)
+        self.bytes_by_root.insert((key, is_version), bytes);
+        Ok(bytes)
     }
 }

@@ -44,10 +44,43 @@ pub(super) fn visit_chunks(
     })
 }
 
+/// Searches a project's roots for chunks, one root at a time.
+pub(super) struct RootSearch<'a> {
+    job: &'a StorageJob,
+    store: &'a BlobStore,
+    project: &'a ProjectName,
+    /// Has seen only roots without a match, so the subtrees that it skips have none either.
+    walk: ChunkWalk,
+}
+
+impl<'a> RootSearch<'a> {
+    pub(super) fn new(job: &'a StorageJob, store: &'a BlobStore, project: &'a ProjectName) -> Self {
+        Self { job, store, project, walk: ChunkWalk::new(store, project) }
+    }
+
+    /// Passes the chunks below `root` to `is_match`, and returns whether one matched. Only chunks
+    /// that did not match in an earlier root may be left out.
+    pub(super) fn visit(
+        &mut self,
+        root: RootKey,
+        mut is_match: impl FnMut(&Digest) -> Result<bool, StoreError>,
+    ) -> Result<bool, Status> {
+        // Fails if the client has disconnected.
+        self.job.record_progress(0)?;
+        let mut has_match = false;
+        visit_chunks(&mut self.walk, root, |chunk| {
+            has_match |= is_match(chunk)?;
+            Ok(())
+        })?;
+
+        if has_match {
+            self.walk = ChunkWalk::new(self.store, self.project);
+        }
+        Ok(has_match)
+    }
+}
+
 /// Returns the roots that have a chunk to which `classify` gives a class, with those classes.
-///
-/// One shared walk first finds out whether there is any such chunk. Only then is each root walked on
-/// its own, because a shared walk skips what an earlier root has too.
 pub(super) fn roots_containing<C: Ord>(
     job: &StorageJob,
     store: &BlobStore,
@@ -55,35 +88,64 @@ pub(super) fn roots_containing<C: Ord>(
     roots: &BTreeSet<RootKey>,
     mut classify: impl FnMut(&Digest) -> Result<Option<C>, StoreError>,
 ) -> Result<HashMap<RootKey, BTreeSet<C>>, Status> {
-    let mut shared_walk = ChunkWalk::new(store, project);
-    let mut has_match = false;
-    for root in roots {
-        // Fails if the client has disconnected.
-        job.record_progress(0)?;
-        visit_chunks(&mut shared_walk, *root, |chunk| {
-            has_match = has_match || classify(chunk)?.is_some();
-            Ok(())
-        })?;
-        if has_match {
-            break;
-        }
-    }
-    if !has_match {
-        return Ok(HashMap::new());
-    }
-
+    let mut search = RootSearch::new(job, store, project);
     let mut classes_by_root = HashMap::new();
     for root in roots {
-        job.record_progress(0)?;
         let mut classes = BTreeSet::new();
-        let mut root_walk = ChunkWalk::new(store, project);
-        visit_chunks(&mut root_walk, *root, |chunk| {
-            classes.extend(classify(chunk)?);
-            Ok(())
+        let has_match = search.visit(*root, |chunk| {
+            let Some(class) = classify(chunk)? else { return Ok(false) };
+            classes.insert(class);
+            Ok(true)
         })?;
-        if !classes.is_empty() {
+        if has_match {
             classes_by_root.insert(*root, classes);
         }
     }
     Ok(classes_by_root)
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_blobs::tree::TreeBuilder;
+    use runyard_blobs::{Chunk, RelPath};
+
+    use super::*;
+
+    fn chunk_of(text: &str) -> Chunk {
+        Chunk::new(text.as_bytes().to_vec().into())
+    }
+
+    /// Stores a tree in which each file contains its path.
+    fn put_tree(store: &BlobStore, paths: &[&str]) -> RootKey {
+        let mut builder = TreeBuilder::new();
+        for path in paths {
+            let parts = [chunk_of(path).reference()];
+            builder.add_file(&RelPath::parse(path).expect("a path"), false, &parts).expect("added");
+        }
+        let tree = builder.finish().expect("a tree");
+        store.put_chunks(&ProjectName::default_project(), tree.chunks).expect("stored");
+        (tree.root, BlobShape::Tree)
+    }
+
+    #[test]
+    fn search_skips_a_shared_subtree_only_if_it_has_no_match() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let store = BlobStore::open(dir.path()).expect("a store");
+        let (job, project) = (StorageJob::default(), ProjectName::default_project());
+        let (wanted, other) = (chunk_of("data/a").id, chunk_of("code/b").id);
+        let trees = [["code/b", "1"], ["code/b", "2"], ["data/a", "3"], ["data/a", "4"]];
+        let roots = trees.map(|paths| put_tree(&store, &paths));
+
+        let mut search = RootSearch::new(&job, &store, &project);
+        let mut other_count = 0;
+        let matches = roots.map(|root| {
+            let result = search.visit(root, |chunk| {
+                other_count += usize::from(*chunk == other);
+                Ok(*chunk == wanted)
+            });
+            result.expect("searched")
+        });
+        assert_eq!(matches, [false, false, true, true]);
+        assert_eq!(other_count, 1);
+    }
 }

@@ -59,7 +59,7 @@ impl<const N: usize> SpillingSet<N> {
         self.insert_key(key_of(id))
     }
 
-    pub(super) fn insert_all(&mut self, other: &mut Self) -> Result<(), StoreError> {
+    pub fn insert_all(&mut self, other: &mut Self) -> Result<(), StoreError> {
         other.sorted_keys()?.try_for_each(|key| self.insert_key(key?))
     }
 
