@@ -28,7 +28,7 @@ const VALID_FILE: &str = "credentials/valid";
 const FORGOTTEN_FILE: &str = "credentials/forgotten";
 const PRINCIPAL: &str = "restore";
 
-/// The user tokens, API keys and enabled users of a state, each as a digest.
+/// The user and pool tokens, API keys and enabled users of a state, each as a digest.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct CredentialRecord {
     generation: u64,
@@ -113,7 +113,8 @@ pub fn credentials_recorded_ms(dir: &Path) -> Option<u64> {
 
 /// Returns each credential with the command that revokes it. `admin` is the principal that disables users.
 fn credentials(state: &State, admin: &str) -> BTreeMap<Digest, Command> {
-    let mut all = BTreeMap::from_iter(user_tokens(state).map(revoke_token));
+    let pool_tokens = state.tokens.values().filter(|it| it.kind == TokenKind::Pool && !it.revoked);
+    let mut all = BTreeMap::from_iter(user_tokens(state).chain(pool_tokens).map(revoke_token));
 
     for user in state.users.values().filter(|user| !user.disabled) {
         let (name, principal) = (user.name.clone(), admin.to_owned());

@@ -105,6 +105,8 @@ pub enum CallerKind {
     Everybody,
     /// Hosts with a join token, which the service verifies.
     JoiningHosts,
+    /// Autoscalers with a pool token, which the service verifies.
+    Autoscalers,
     /// Agents with a client certificate. The service checks which node it belongs to.
     Agents,
     /// Other coordinators, on the peer port.
@@ -605,6 +607,9 @@ pub static RPCS: &[RpcPolicy] = &[
         .subject_field(1)
         .audited()
         .audit_fields(&[AuditField::Flag(2, "force")]),
+    RpcPolicy::new("/runyard.v1.Fleet/ReportPool", CallerKind::Autoscalers)
+        .exempt_from_memory_limit(),
+    RpcPolicy::new("/runyard.v1.Fleet/ChangePool", CallerKind::Autoscalers).audited(),
     users("/runyard.v1.Fleet/StopOrphan", Operator, RoleScope::AllProjects)
         .exempt_from_memory_limit()
         .subject_field(2)

@@ -7,7 +7,7 @@ use crate::command::{
     Command, KeepFiles, KeepStep, PollUpdate, RepositoryChange, RevisionUpdate, SsoChange,
     SubmitRun, WorkerStep,
 };
-use crate::entity::{KeptKind, RetainedData, RunPolicy};
+use crate::entity::{KeptKind, RetainedData, RunPolicy, TokenKind};
 use crate::error::CommandError;
 use crate::new_features::{
     stage_uses_v4_features, stage_uses_v5_features, v6_feature, v7_feature, v8_feature, v9_feature,
@@ -32,6 +32,7 @@ impl Command {
                 V9
             }
             Self::DecideGate(gate) if gate.basis.iter().any(|it| !it.setups.is_empty()) => V9,
+            Self::CreateToken(create) if create.kind == TokenKind::Pool => V9,
             Self::Deploy(deploy) if !deploy.questions.is_empty() => V9,
             Self::ReportOutage(report) if report.has_only_waited => V9,
             Self::SubmitRun(run) if v9_run_feature(run).is_some() => V9,
@@ -359,6 +360,7 @@ impl State {
             Command::ChangeApiKeys(_) => "an API key",
             Command::ChangeProjectKeys(_) => "a project's API key",
             Command::ChangeRepository(it) if uses_github_app(&it.change) => "a GitHub App",
+            Command::CreateToken(_) => "a pool token",
             Command::SetRetention(_) => "a retention",
             Command::SetTrackingRoot(_) => "MLflow tracking",
             _ => "this",

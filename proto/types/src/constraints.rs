@@ -13,6 +13,10 @@ use crate::price::Price;
 
 /// The label that is `true` on a node that stops a fork's code from changing the caches of other runs.
 pub const PROTECTS_CACHES_LABEL: &str = "protects-caches";
+/// The label that names the pool of a node which `runyard nodes autoscale` has started.
+pub const POOL_LABEL: &str = "autoscale-pool";
+/// The toleration with which a replica may use a pool's nodes. Other work needs none.
+pub const POOL_TOLERATION: &str = "autoscaled";
 
 /// Maximum number of components in a version.
 const COMPONENTS_MAX: usize = 4;

@@ -31,8 +31,8 @@ pub use capture::{CaptureSettings, FileSettings, LabelSettings};
 pub use codec::{DecodeError, decode, encode, encode_into};
 pub use constraint_error::ConstraintError;
 pub use constraints::{
-    Arch, Constraints, DeviceVersions, Label, PROTECTS_CACHES_LABEL, Taint, Unmet, VersionNumber,
-    VersionRange,
+    Arch, Constraints, DeviceVersions, Label, POOL_LABEL, POOL_TOLERATION, PROTECTS_CACHES_LABEL,
+    Taint, Unmet, VersionNumber, VersionRange,
 };
 pub use digest::{Digest, DigestError};
 pub use frozen_text::FrozenText;

@@ -111,6 +111,12 @@ impl Resources {
     pub fn tolerates(&self, taint: &Taint) -> bool {
         self.constraints.as_ref().is_some_and(|constraints| constraints.tolerates(taint))
     }
+
+    /// Returns whether a replica with these resources may use a pool's nodes.
+    pub fn tolerates_pools(&self) -> bool {
+        let mut tolerations = self.constraints.iter().flat_map(|it| &it.tolerations);
+        tolerations.any(|it| it.as_str() == crate::constraints::POOL_TOLERATION)
+    }
 }
 
 /// How the processes of a gang are started.

@@ -84,7 +84,11 @@ impl JoinTokenVerifier {
 
     /// Returns the argument of `runyard token create` for this kind of token.
     fn kind_argument(&self) -> &'static str {
-        if self.kind == TokenKind::PeerJoin { "peer" } else { "agent" }
+        match self.kind {
+            TokenKind::PeerJoin => "peer",
+            TokenKind::Pool => "pool",
+            TokenKind::AgentJoin | TokenKind::User => "agent",
+        }
     }
 
     /// Verifies a token. Returns `None` if it is usable, or the stored token if it is used, expired

@@ -102,7 +102,7 @@ async fn guard_rpc(
             Ok(StreamOwner::for_agent_connection(request.extensions())
                 .filter(|caller| caller.check_access(&ctx.replicated, wall_ms()).is_ok()))
         }
-        CallerKind::JoiningHosts | CallerKind::Everybody => Ok(None),
+        CallerKind::JoiningHosts | CallerKind::Autoscalers | CallerKind::Everybody => Ok(None),
         CallerKind::Peers => Err(Status::permission_denied(
             "this RPC is only available to the cluster's coordinators, on the peer port",
         )),
@@ -211,7 +211,7 @@ fn apply_admission_control(
     extensions: &Extensions,
 ) -> Result<Option<FairPermit>, Status> {
     let is_limited = match policy.callers {
-        CallerKind::Users(_) | CallerKind::JoiningHosts => true,
+        CallerKind::Users(_) | CallerKind::JoiningHosts | CallerKind::Autoscalers => true,
         CallerKind::UsersAndAgents(_) => !is_agent(extensions),
         // An RPC's message can be large and arrive slowly.
         CallerKind::Everybody => policy.path.starts_with("/runyard."),

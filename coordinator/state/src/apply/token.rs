@@ -72,6 +72,7 @@ impl State {
             TokenKind::User => "user",
             TokenKind::AgentJoin => "join",
             TokenKind::PeerJoin => "peer join",
+            TokenKind::Pool => "pool",
         };
 
         self.purge_invalid_tokens(&id);

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_types::states::{EligibilityStatus, GONE, Liveness};
 use runyard_types::{
-    AttemptKey, ByteSize, CpuMilli, DeviceVersions, Digest, DurationMs, NodeName, PRICE_LABEL,
-    Price, Taint, TimestampMs, WHOLE_GPU, WorkerKey,
+    AttemptKey, ByteSize, CpuMilli, DeviceVersions, Digest, DurationMs, NodeName, POOL_LABEL,
+    PRICE_LABEL, Price, Taint, TimestampMs, WHOLE_GPU, WorkerKey,
 };
 use serde::{Deserialize, Serialize};
 
@@ -141,9 +141,17 @@ impl Node {
     pub fn is_gone(&self, now: TimestampMs) -> bool {
         let has_ended = match self.ends_at {
             Some(ends_at) => self.is_leaving || ends_at <= now,
-            None => self.is_leaving && self.labels.contains_key(SLURM_JOB_LABEL),
+            None => {
+                self.is_leaving
+                    && (self.labels.contains_key(SLURM_JOB_LABEL) || self.pool().is_some())
+            }
         };
         has_ended && matches!(self.liveness, Liveness::Unreachable | Liveness::Lost)
+    }
+
+    /// Returns the pool whose autoscaler has enrolled the node. An agent cannot claim one.
+    pub fn pool(&self) -> Option<&String> {
+        self.join_binding.labels.get(POOL_LABEL)
     }
 
     /// Returns the node's liveness as it is shown to users.

@@ -10,7 +10,7 @@ use super::{JoinBinding, JoinedMember, Role};
 pub struct Token {
     pub id: String,
     pub kind: TokenKind,
-    /// The name of the token's user, or a free-form note for a join token.
+    /// The name of the token's user or pool, or a free-form note for a join token.
     pub name: String,
     /// The BLAKE3 hash of the secret.
     pub hash: Digest,
@@ -90,4 +90,6 @@ pub enum TokenKind {
     AgentJoin,
     /// A single-use token with which a coordinator joins.
     PeerJoin,
+    /// The credential of an autoscaler, which enrols and removes the nodes of the pool that it names.
+    Pool,
 }
