@@ -186,6 +186,14 @@ impl FingerprintLookups {
         })
     }
 
+    /// Returns what each lookup that has no result yet needs from a node.
+    pub fn underway_demands(&self) -> Vec<Demand> {
+        self.with_lookups(|lookups| {
+            let underway = lookups.values().filter(|it| it.status == LookupStatus::Underway);
+            underway.map(|it| it.demand.clone()).collect()
+        })
+    }
+
     /// Returns the subject and the latest failure of a lookup that is being retried for `stage`.
     pub fn retried_failure(&self, stage: &StageRef) -> Option<(FingerprintSubject, String)> {
         self.with_lookups(|lookups| {

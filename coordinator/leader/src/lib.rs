@@ -42,6 +42,7 @@ pub mod membership;
 pub mod merge_queue;
 mod metric_summary;
 pub mod model_places;
+pub mod node_pool;
 pub mod node_timeouts;
 pub mod permissions;
 pub mod preparation;

@@ -9,6 +9,7 @@ pub mod input_space;
 mod locality;
 pub(crate) mod maintenance;
 pub mod placement;
+pub mod pools;
 pub(crate) mod preempt;
 pub(crate) mod prefetch;
 pub mod queue_report;

@@ -10,7 +10,7 @@ mod workers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use runyard_proto::agent::{InputPrefetch, RevisionReport, WorkerReport};
@@ -23,10 +23,14 @@ pub(crate) use self::sessions::RECONNECT_TIMEOUT_MS;
 pub use self::sessions::{NodeSilence, SessionHandle, SessionSender};
 use crate::input_locations::InputLocations;
 use crate::input_sizes::InputSizes;
+use crate::node_pool::NodePool;
 use crate::node_timeouts::NodeTimeouts;
 pub use crate::serving_memory::RevisionKey;
 use crate::serving_memory::ServingMemory;
 use crate::shared_shards::AwaitedShards;
+
+/// How long a pool counts after its autoscaler's last report. A call of Slurm can take a minute.
+const POOL_TIMEOUT_MS: u64 = 90_000;
 
 #[derive(Debug, Default)]
 struct SoftStateInner {
@@ -49,6 +53,8 @@ struct SoftStateInner {
     input_sizes: InputSizes,
     /// The replicas that autoscaled revisions have recently needed, and those that gateways use.
     serving: ServingMemory,
+    /// Each autoscaler's last report and its time, by the ID of its token.
+    pools: BTreeMap<String, (Arc<NodePool>, u64)>,
 }
 
 /// A monotonic clock of the milliseconds since this coordinator became leader.
@@ -128,6 +134,21 @@ impl LeaderSoftState {
             inner.revisions.retain(|(_, gateway), _| gateway != node);
             inner.project_grants.retain(|(owner, _)| owner != node);
         });
+    }
+
+    /// Records the report of the autoscaler with the token `token_id`.
+    pub fn set_pool(&self, token_id: &str, pool: NodePool) {
+        let report = (Arc::new(pool), self.leadership_age_ms());
+        self.with_inner(|inner| inner.pools.insert(token_id.to_owned(), report));
+    }
+
+    /// Returns the pools whose autoscalers are running.
+    pub fn pools(&self) -> Vec<Arc<NodePool>> {
+        let now_ms = self.leadership_age_ms();
+        self.with_inner(|inner| {
+            inner.pools.retain(|_, (_, at_ms)| now_ms.saturating_sub(*at_ms) < POOL_TIMEOUT_MS);
+            inner.pools.values().map(|(pool, _)| Arc::clone(pool)).collect()
+        })
     }
 
     pub(crate) fn queue_memory(&self) -> QueueMemory {

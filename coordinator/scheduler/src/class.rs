@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use runyard_types::{ByteSize, Constraints, GpuRequest, GpuShare, NodeName};
+use runyard_types::{ByteSize, Constraints, GpuRequest, GpuShare, NodeName, POOL_LABEL};
 
 use crate::constraints::{DeviceFilter, HostMismatch};
 use crate::gpu_part::GpuPart;
@@ -32,6 +32,7 @@ pub(crate) struct DemandShape<'a> {
     mounts: &'a [String],
     needs_container: bool,
     is_fork: bool,
+    avoids_pools: bool,
     /// The nodes, or devices by UUID, on which the task has just failed.
     avoid: &'a BTreeSet<(NodeName, Option<String>)>,
     cached_inputs: &'a BTreeMap<NodeName, ByteSize>,
@@ -60,6 +61,7 @@ impl<'a> DemandShape<'a> {
             mounts: &demand.mounts,
             needs_container: demand.needs_container,
             is_fork: demand.is_fork,
+            avoids_pools: demand.avoids_pools(),
             avoid: &demand.avoid,
             cached_inputs: &demand.cached_inputs,
             large_inputs: &demand.large_inputs,
@@ -166,7 +168,10 @@ impl DemandClass {
             host_mismatches: view
                 .host_kinds
                 .iter()
-                .map(|host| host.mismatch(&demand.resources))
+                .map(|host| {
+                    let is_avoided = demand.avoids_pools() && host.labels.contains_key(POOL_LABEL);
+                    host.mismatch(&demand.resources).or(is_avoided.then_some(HostMismatch::Taint))
+                })
                 .collect(),
             network: network.map(|name| view.networks.iter().position(|label| *label == name)),
             unreachable_nodes: match demand.gang_size() {

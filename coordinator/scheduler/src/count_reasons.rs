@@ -69,7 +69,8 @@ pub(crate) fn count_reasons(
             (Some(Blocker::Tainted), _) => view.host_kinds[node.host_kind]
                 .untolerated_taints(resources)
                 .next()
-                .map_or("", Taint::as_str),
+                // Without a taint of its own, the node repels a replica because it is a pool's.
+                .map_or(runyard_types::POOL_TOLERATION, Taint::as_str),
             (Some(Blocker::GangUnreachable), _) => {
                 let network = pass.queue[unplaced.demand].network.as_deref();
                 node.gang_exclusions.get(network.unwrap_or_default()).map_or("", String::as_str)

@@ -112,6 +112,11 @@ impl Demand {
         }
     }
 
+    /// Returns whether the task is a replica that must stay off the nodes of pools, which come and go.
+    pub(crate) fn avoids_pools(&self) -> bool {
+        self.key.run().is_none() && !self.resources.tolerates_pools()
+    }
+
     /// Returns the gang size, which is at least one.
     pub fn gang_size(&self) -> usize {
         self.nodes.max(1) as usize

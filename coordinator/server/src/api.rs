@@ -9,6 +9,7 @@ mod login_codes;
 pub(crate) mod models;
 mod nodes;
 pub(crate) mod pipelines;
+mod pools;
 pub(crate) mod provenance;
 mod queue;
 mod quotas;

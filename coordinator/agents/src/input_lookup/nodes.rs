@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use runyard_leader::scheduling::placement::feasible_nodes;
+use runyard_leader::scheduling::pools::can_provide_node;
 use runyard_pipeline::git_requirements::is_commit;
 use runyard_proto::agent::{SurveyReport, SurveyRequest, to_agent};
 use runyard_types::{Arch, Digest, NodeName};
@@ -114,7 +115,7 @@ pub(super) async fn look_up_input_fingerprint(
             {
                 tokio::time::sleep(AGENT_POLL_INTERVAL).await;
             }
-            None if nodes.is_empty() && is_remote => {
+            None if nodes.is_empty() && (is_remote || awaits_pool(ctx, query)) => {
                 tokio::time::sleep(NODE_POLL_INTERVAL).await;
             }
             Some(_) | None => {
@@ -135,6 +136,11 @@ pub(super) async fn look_up_input_fingerprint(
     let view = ctx.replicated.local_view();
     let arch = view.state.nodes.get(&first_node).and_then(|node| Arch::of_platform(&node.platform));
     Ok(InputFingerprint { digest, commit: fingerprint.commit, arch })
+}
+
+/// Returns whether an autoscaler will start a node that could answer.
+fn awaits_pool(ctx: &InputLookupContext, query: &LookupQuery) -> bool {
+    can_provide_node(&ctx.soft_state.pools(), &ctx.replicated.local_view().state, &query.demand)
 }
 
 /// Returns `digest` if all other candidate nodes find the same digest on their local disks.

@@ -7,13 +7,15 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
-use runyard_pipeline::Stage;
+use runyard_pipeline::{Pipeline, Source, Stage};
 use runyard_scheduler::{Demand, PreemptionBehavior, time_limit_ms};
 use runyard_state::entity::{ReleaseVersion, ResolvedSource, Task, TaskState};
 use runyard_state::{State, is_trial};
-use runyard_types::{DurationMs, NodeName, PROTECTS_CACHES_LABEL, Parent, TaskKey};
+use runyard_types::{
+    DurationMs, NodeName, PROTECTS_CACHES_LABEL, Parent, ProjectName, RunName, TaskKey,
+};
 
-use super::end_times::RequiredTime;
+use super::end_times::{RequiredTime, add_required_time, replica_time_ms};
 use super::failed_placements::{failed_placements, hung_nodes};
 use crate::forks::{is_fork_task, is_unapproved_fork_task};
 use crate::permissions::check_owner_may_submit;
@@ -168,9 +170,7 @@ fn collect_demands(
     // durations as identical.
     if state.nodes.values().any(|node| node.ends_at.is_some()) {
         for demand in &mut queue.demands {
-            if let Some(time) = RequiredTime::of_task(state, &demand.key) {
-                (demand.max_duration_ms, demand.unsaved_ms) = (time.ms, time.unsaved_ms);
-            }
+            add_required_time(state, demand);
         }
     }
     if !state.maintenance.is_empty() {
@@ -309,7 +309,31 @@ pub fn demand(state: &State, task: &Task) -> Demand {
         is_fork: is_fork_task(state, &task.key),
         avoid,
         sibling_replicas: sibling_replicas(state, &task.key),
+        max_duration_ms: if task.key.run().is_none() { replica_time_ms(&resources) } else { None },
         ..Demand::new(task.key.clone(), resources)
+    }
+}
+
+/// Returns what a task of a stage that is not submitted yet would need from a node.
+pub fn stage_demand(project: &ProjectName, pipeline: &Pipeline, stage: &Stage) -> Demand {
+    // The run has no number yet, so use a placeholder.
+    let run = RunName { pipeline: pipeline.name.clone(), number: u64::MAX };
+    let parent = Parent::Stage { run, stage: stage.name.clone() };
+    let key = TaskKey { project: project.clone(), parent, index: None };
+    let mounts = stage.inputs.values().filter_map(|input| {
+        if let Source::Mount { path, .. } = &input.source { Some(path.clone()) } else { None }
+    });
+
+    let time = RequiredTime::of_stage(stage);
+    let replica_ms = stage.deploy().and_then(|_| replica_time_ms(&stage.resources));
+    Demand {
+        nodes: stage.nodes,
+        network: stage.network.clone(),
+        mounts: mounts.collect(),
+        needs_container: stage.definitions().any(|it| it.image.is_some()),
+        max_duration_ms: replica_ms.or(time.ms),
+        unsaved_ms: time.unsaved_ms,
+        ..Demand::new(key, stage.resources.clone())
     }
 }
 

@@ -3,12 +3,15 @@
 //! A task either finishes before the end, or saves a checkpoint and resumes on another node.
 
 use runyard_pipeline::{Checkpoint, Stage, StageRole};
-use runyard_scheduler::time_limit_ms;
+use runyard_scheduler::{Demand, time_limit_ms};
 use runyard_state::entity::{Attempt, Node};
 use runyard_state::{Command, EvictAttempt, State};
-use runyard_types::{DurationMs, TaskKey, TimestampMs, WorkerKey};
+use runyard_types::{DurationMs, Resources, TaskKey, TimestampMs, WorkerKey};
 
 use super::preempt::wall_time;
+
+/// The time that a node with an end time must have left for a replica that tolerates pools.
+const REPLICA_TIME_MS: u64 = 600_000;
 
 /// The time that a node with an end time must have left for a task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,6 +57,18 @@ impl RequiredTime {
         let consumers = run.pipeline.stages.iter().filter(|it| it.needs.contains(&stage.name));
         Some(Self { ms: consumers.filter_map(|it| Self::of_stage(it).ms).min(), unsaved_ms: None })
     }
+}
+
+/// Sets the time that a stage's task needs on a node with an end time.
+pub(super) fn add_required_time(state: &State, demand: &mut Demand) {
+    if let Some(time) = RequiredTime::of_task(state, &demand.key) {
+        (demand.max_duration_ms, demand.unsaved_ms) = (time.ms, time.unsaved_ms);
+    }
+}
+
+/// Returns the time that a replica needs on a node with an end time, or `None` if no such node will do.
+pub(super) fn replica_time_ms(resources: &Resources) -> Option<u64> {
+    resources.tolerates_pools().then_some(REPLICA_TIME_MS)
 }
 
 /// Returns the checkpoint settings of a stage that can resume elsewhere. A shell saves nothing.

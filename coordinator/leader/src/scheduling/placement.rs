@@ -17,6 +17,7 @@ use runyard_types::FrozenText;
 use runyard_types::{Arch, DurationMs, NodeFault, NodeName, ProjectName, TaskKey, WorkerKey};
 
 use super::demands::{DemandQueue, demands_including};
+use super::end_times::add_required_time;
 use super::input_prefetch::input_prefetches;
 use super::input_space::{add_input_space, truncate_to_input_space};
 use super::locality::{add_cached_inputs, keep_ranks};
@@ -238,7 +239,10 @@ pub fn engine_fault(node: &entity::Node) -> Option<&str> {
 /// Returns the nodes on which the scheduler would place a task with `demand` if they were idle.
 pub fn feasible_nodes(state: &State, demand: &Demand) -> Vec<NodeName> {
     // Each worker of a gang has its own node, so consider nodes individually.
-    let demand = Demand { nodes: 1, ..demand.clone() };
+    let mut demand = Demand { nodes: 1, ..demand.clone() };
+    if demand.max_duration_ms.is_none() {
+        add_required_time(state, &mut demand);
+    }
     let options = PassOptions { computes_wait_reasons: false, ..PassOptions::default() };
     let fits_demand = |snapshot: &ClusterSnapshot| {
         !schedule(snapshot, std::slice::from_ref(&demand), &options).placements.is_empty()

@@ -7,25 +7,26 @@ use runyard_proto::v1::fleet_server::Fleet;
 use runyard_proto::v1::{
     AddPeerRequest, AddPeerResponse, AuditEntry, AuditRequest, BackupChunk, BackupRequest,
     BackupSchedule, BeginLoginRequest, BeginLoginResponse, CancelMaintenanceRequest,
-    CancelMaintenanceResponse, CheckNodeRequest, CheckNodeResponse, CreateLoginCodeRequest,
-    CreateLoginCodeResponse, CreateMlflowTokenRequest, CreateTokenRequest, CreateTokenResponse,
-    FinalizeRequest, FinishLoginRequest, FinishLoginResponse, GetNodeRequest, GetSsoRequest,
-    GetUpgradeRequest, LabelNodeRequest, ListBackupsRequest, ListBackupsResponse,
-    ListCertificatesRequest, ListCertificatesResponse, ListDependentsRequest,
-    ListDependentsResponse, ListMaintenanceRequest, ListMaintenanceResponse, ListNodesRequest,
-    ListNodesResponse, ListProjectsRequest, ListProjectsResponse, ListQuotasRequest,
-    ListQuotasResponse, ListSecretsRequest, ListSecretsResponse, ListTokensRequest,
-    ListTokensResponse, ListUsersRequest, ListUsersResponse, Maintenance, MapSsoGroupRequest,
-    MoveBlobsRequest, MoveBlobsResponse, Node, NodeCacheRequest, NodeCacheResponse, NodesUpgrade,
-    PlanMaintenanceRequest, QueueRequest, QueueResponse, Quota, RemoveNodeRequest,
-    RemoveNodeResponse, RemovePeerRequest, RemoveSecretRequest, RemoveSecretResponse,
-    RemoveSsoRequest, RemoveUserRequest, RemoveUserResponse, ReplacePeerRequest,
-    RevokeTokenRequest, RevokeTokenResponse, RotateAuthorityRequest, RotateAuthorityResponse,
-    RotateCertificateRequest, RotateCertificateResponse, RotateSealingKeyRequest,
-    RotateSealingKeyResponse, ScheduleBackupsRequest, SecretInfo, SetEligibilityRequest,
-    SetQuotaRequest, SetSecretRequest, SetSsoRequest, SetUserRequest, Sso, StatusRequest,
-    StatusResponse, SteerUpgradeRequest, StopOrphanRequest, TaintNodeRequest,
-    TransferLeaderRequest, UpgradeNodesRequest, UsageRequest, UsageResponse, User,
+    CancelMaintenanceResponse, ChangePoolRequest, ChangePoolResponse, CheckNodeRequest,
+    CheckNodeResponse, CreateLoginCodeRequest, CreateLoginCodeResponse, CreateMlflowTokenRequest,
+    CreateTokenRequest, CreateTokenResponse, FinalizeRequest, FinishLoginRequest,
+    FinishLoginResponse, GetNodeRequest, GetSsoRequest, GetUpgradeRequest, LabelNodeRequest,
+    ListBackupsRequest, ListBackupsResponse, ListCertificatesRequest, ListCertificatesResponse,
+    ListDependentsRequest, ListDependentsResponse, ListMaintenanceRequest, ListMaintenanceResponse,
+    ListNodesRequest, ListNodesResponse, ListProjectsRequest, ListProjectsResponse,
+    ListQuotasRequest, ListQuotasResponse, ListSecretsRequest, ListSecretsResponse,
+    ListTokensRequest, ListTokensResponse, ListUsersRequest, ListUsersResponse, Maintenance,
+    MapSsoGroupRequest, MoveBlobsRequest, MoveBlobsResponse, Node, NodeCacheRequest,
+    NodeCacheResponse, NodesUpgrade, PlanMaintenanceRequest, QueueRequest, QueueResponse, Quota,
+    RemoveNodeRequest, RemoveNodeResponse, RemovePeerRequest, RemoveSecretRequest,
+    RemoveSecretResponse, RemoveSsoRequest, RemoveUserRequest, RemoveUserResponse,
+    ReplacePeerRequest, ReportPoolRequest, ReportPoolResponse, RevokeTokenRequest,
+    RevokeTokenResponse, RotateAuthorityRequest, RotateAuthorityResponse, RotateCertificateRequest,
+    RotateCertificateResponse, RotateSealingKeyRequest, RotateSealingKeyResponse,
+    ScheduleBackupsRequest, SecretInfo, SetEligibilityRequest, SetQuotaRequest, SetSecretRequest,
+    SetSsoRequest, SetUserRequest, Sso, StatusRequest, StatusResponse, SteerUpgradeRequest,
+    StopOrphanRequest, TaintNodeRequest, TransferLeaderRequest, UpgradeNodesRequest, UsageRequest,
+    UsageResponse, User,
 };
 use runyard_requests::auth::authentication;
 use runyard_state::SsoChange;
@@ -36,7 +37,7 @@ use tonic::{Request, Response, Status};
 use super::admin::backups::{self, CONCURRENT_BACKUPS_MAX};
 use super::admin::{audit, certificates, cluster, invitations, key_rotation};
 use super::nodes::{self, maintenance, upgrades};
-use super::{dependents, login_codes, queue, quotas, secrets, sso, usage, users};
+use super::{dependents, login_codes, pools, queue, quotas, secrets, sso, usage, users};
 use crate::context::ServerContext;
 
 /// Implements the `Fleet` gRPC service.
@@ -143,6 +144,20 @@ runyard_requests::grpc_service!(
             request: Request<RemoveNodeRequest>,
         ) -> Result<Response<RemoveNodeResponse>, Status> {
             nodes::remove(&self.ctx, request).await.map(Response::new)
+        }
+
+        async fn report_pool(
+            &self,
+            request: Request<ReportPoolRequest>,
+        ) -> Result<Response<ReportPoolResponse>, Status> {
+            pools::report(&self.ctx, request).await.map(Response::new)
+        }
+
+        async fn change_pool(
+            &self,
+            request: Request<ChangePoolRequest>,
+        ) -> Result<Response<ChangePoolResponse>, Status> {
+            pools::change(&self.ctx, request).await.map(Response::new)
         }
 
         async fn stop_orphan(

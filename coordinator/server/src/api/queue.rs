@@ -34,6 +34,7 @@ pub(super) async fn get(
             queue_report(&ctx.soft_state, &view.state, ctx.replicated.elapsed(&view.state));
         QueueResponse {
             index: view.index,
+            pool_notes: ctx.soft_state.pools().iter().flat_map(|pool| pool.notes()).collect(),
             ..response(&view.state, &report, &grants, list_every_task)
         }
     });
@@ -62,7 +63,7 @@ fn response(
 
     let (projects, users) = fair_shares(&report.shares, grants);
     let reservations = reservations.collect();
-    QueueResponse { index: 0, items, tasks_omitted, reservations, projects, users }
+    QueueResponse { items, tasks_omitted, reservations, projects, users, ..Default::default() }
 }
 
 struct QueuedTask<'a> {

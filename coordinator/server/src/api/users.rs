@@ -39,7 +39,7 @@ pub(super) async fn remove_user(
 /// Default lifetime of a join token, and the maximum for a coordinator's.
 const JOIN_TTL_MS: u64 = 3_600_000;
 /// Maximum lifetime of an agent's join token, which may wait for days in a batch queue.
-const AGENT_JOIN_TTL_MS_MAX: u64 = 30 * 24 * 3_600_000;
+pub(super) const AGENT_JOIN_TTL_MS_MAX: u64 = 30 * 24 * 3_600_000;
 
 pub(super) fn role(text: &str) -> Result<Role, Status> {
     Role::parse(text).ok_or_else(|| {
@@ -56,7 +56,7 @@ pub(super) fn optional_project(text: &str) -> Result<Option<ProjectName>, Status
     if text.is_empty() { Ok(None) } else { names::parse_project(text).map(Some) }
 }
 
-fn validate_user_name(text: &str) -> Result<(), Status> {
+fn validate_name(text: &str) -> Result<(), Status> {
     Name::new(text).map(drop).map_err(|error| Status::invalid_argument(error.to_string()))
 }
 
@@ -113,7 +113,7 @@ pub(super) async fn set_user(
     principal: Principal,
     request: SetUserRequest,
 ) -> Result<User, Status> {
-    validate_user_name(&request.name)?;
+    validate_name(&request.name)?;
     let project = optional_project(&request.project)?;
     let grant_project = project.clone();
     // An empty role leaves the user's grants as they are, and `none` removes the one for this
@@ -153,7 +153,7 @@ pub(super) async fn create_token(
             let token = UserToken::from_request_key(&request_key);
             let id = token.id.as_str().to_owned();
             let ttl = Some(request.ttl_ms).filter(|ms| *ms > 0);
-            validate_user_name(&request.name)?;
+            validate_name(&request.name)?;
             let role = match request.role.as_str() {
                 "" => None,
                 text => Some(role(text)?),
@@ -170,7 +170,7 @@ pub(super) async fn create_token(
             });
             (id, token.expose(), ttl, command)
         }
-        kind @ ("agent" | "peer") => {
+        kind @ ("agent" | "peer" | "pool") => {
             // Join tokens grant access to the whole cluster, so they must not be authorized through
             // a single project.
             if !request.project.is_empty() || !request.role.is_empty() {
@@ -182,21 +182,29 @@ pub(super) async fn create_token(
             let token =
                 JoinToken::from_request_key(&request_key, ctx.identity.authorities().current.pin());
             let id = token.id.as_str().to_owned();
-            let ttl_max = if kind == "peer" { JOIN_TTL_MS } else { AGENT_JOIN_TTL_MS_MAX };
-            let ttl = if request.ttl_ms == 0 { JOIN_TTL_MS } else { request.ttl_ms.min(ttl_max) };
+            let requested_ttl = Some(request.ttl_ms).filter(|ms| *ms > 0);
+            let join_ttl = |max: u64| Some(requested_ttl.unwrap_or(JOIN_TTL_MS).min(max));
+            let (kind, ttl) = match kind {
+                "agent" => (TokenKind::AgentJoin, join_ttl(AGENT_JOIN_TTL_MS_MAX)),
+                "peer" => (TokenKind::PeerJoin, join_ttl(JOIN_TTL_MS)),
+                _ => {
+                    validate_name(&request.name)?;
+                    (TokenKind::Pool, requested_ttl)
+                }
+            };
             let command = Command::CreateToken(CreateToken {
                 id: id.clone(),
-                kind: if kind == "peer" { TokenKind::PeerJoin } else { TokenKind::AgentJoin },
+                kind,
                 name: request.name,
                 hash: token.hash(),
-                ttl: Some(DurationMs(ttl)),
+                ttl: ttl.map(DurationMs),
                 principal: principal.name,
             });
-            (id, token.expose(), Some(ttl), command)
+            (id, token.expose(), ttl, command)
         }
         other => {
             return Err(Status::invalid_argument(format!(
-                "unknown token kind `{other}`; expected agent, peer or user"
+                "unknown token kind `{other}`; expected agent, peer, pool or user"
             )));
         }
     };
@@ -289,6 +297,7 @@ pub(super) async fn list_tokens(
             TokenKind::User => "user",
             TokenKind::AgentJoin => "agent",
             TokenKind::PeerJoin => "peer",
+            TokenKind::Pool => "pool",
         }
         .to_owned(),
         name: token.name.clone(),

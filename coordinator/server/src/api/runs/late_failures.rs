@@ -4,8 +4,11 @@
 //! The model or the node may be added in the meantime, so only a baseline that looks misspelled is an error.
 
 use std::path::Path;
+use std::sync::Arc;
 
+use runyard_leader::node_pool::NodePool;
 use runyard_leader::release::check_first_model;
+use runyard_leader::scheduling::pools::pool_for_stage;
 use runyard_pipeline::{
     Gate, IfNone, Input, ModelAt, ModelRef, Pipeline, RegisterAs, Source, Stage, StageKind,
 };
@@ -17,6 +20,7 @@ use tonic::Status;
 /// Returns the warnings about `pipeline`. `may_promote` is false if its run will release nothing.
 pub(super) fn late_failure_warnings(
     state: &State,
+    pools: &[Arc<NodePool>],
     project: &ProjectName,
     pipeline: &Pipeline,
     may_promote: bool,
@@ -24,7 +28,10 @@ pub(super) fn late_failure_warnings(
     let submission = Submission { state, project, pipeline, may_promote };
     let mut warnings = Vec::new();
     for stage in pipeline.user_stages() {
-        let mut problems = Vec::from_iter(submission.unavailable_mount(stage));
+        let mut problems = Vec::new();
+        if pool_for_stage(pools, project, pipeline, stage).is_err() {
+            problems.extend(submission.unavailable_mount(stage));
+        }
         problems.extend(stage.inputs.values().filter_map(|it| submission.uncaptured_dataset(it)));
         match &stage.kind {
             StageKind::Gate(gate) => {
@@ -202,7 +209,7 @@ mod tests {
         );
         let pipeline = runyard_pipeline::parse("", &text).expect("parses").pipeline;
         let project = ProjectName::default_project();
-        late_failure_warnings(&env.state, &project, &pipeline, may_promote).join("\n")
+        late_failure_warnings(&env.state, &[], &project, &pipeline, may_promote).join("\n")
     }
 
     const BOUND: &str = "checks: { acc: { metric: correct, min: 0.5 } }";

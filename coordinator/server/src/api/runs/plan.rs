@@ -4,19 +4,20 @@ pub(super) mod predict;
 
 use runyard_controllers::resolve::UncheckedResult;
 use runyard_leader::deploy::held_gpus::held_gpus;
-use runyard_leader::scheduling::end_times::RequiredTime;
+use runyard_leader::scheduling::demands::stage_demand;
 use runyard_leader::scheduling::placement::{cluster_snapshot, without_allocations};
+use runyard_leader::scheduling::pools::pool_for_stage;
 use runyard_leader::stage_spec;
-use runyard_pipeline::{FanOut, Input, Source, expand_matrix};
+use runyard_pipeline::{FanOut, expand_matrix};
 use runyard_proto::v1::{PlanResponse, PlannedStage, SubmitRequest};
 use runyard_requests::grpc_status::{self, proposal_status};
-use runyard_scheduler::{Demand, PassOptions, schedule};
+use runyard_scheduler::{PassOptions, schedule};
 use runyard_transport::task::blocking;
 use tonic::Status;
 
 use self::predict::predict;
 use super::earlier_run::{self, EarlierRuns};
-use super::submit::{self, BlobRequirement};
+use super::submit::{self, BlobRequirement, ValidatedSubmission};
 use crate::context::ServerContext;
 
 pub(super) async fn plan(
@@ -48,9 +49,7 @@ fn build_plan(
 
     // Compute placements on the current nodes as if they were empty.
     let nodes = without_allocations(cluster_snapshot(&view.state));
-    // The run has no number yet, so use a placeholder.
-    let run_name =
-        runyard_types::RunName { pipeline: submission.pipeline.name.clone(), number: u64::MAX };
+    let pools = ctx.soft_state.pools();
 
     let mut held_warnings = Vec::new();
     let stages = submission
@@ -84,25 +83,7 @@ fn build_plan(
                 return planned;
             }
 
-            let key = runyard_types::TaskKey {
-                project: submission.project.clone(),
-                parent: runyard_types::Parent::Stage {
-                    run: run_name.clone(),
-                    stage: stage.name.clone(),
-                },
-                index: None,
-            };
-            let required_time = RequiredTime::of_stage(stage);
-            let demand = Demand {
-                nodes: stage.nodes,
-                network: stage.network.clone(),
-                mounts: stage.inputs.values().filter_map(mount_path).collect(),
-                needs_container: stage.definitions().any(|it| it.image.is_some()),
-                max_duration_ms: required_time.ms,
-                unsaved_ms: required_time.unsaved_ms,
-                ..Demand::new(key, stage.resources.clone())
-            };
-
+            let demand = stage_demand(&submission.project, &submission.pipeline, stage);
             if let Some(held) = held_gpus(&view.state, &demand, Some(stage)) {
                 planned.placement = "waits for GPUs that live replicas hold".to_owned();
                 if stage.sibling.is_none() && !held.ends_when_idle {
@@ -120,6 +101,11 @@ fn build_plan(
                     planned.placement = format!("would run on {}", planned.node);
                 }
                 (None, waiting) => {
+                    let ValidatedSubmission { project, pipeline, .. } = &submission;
+                    if let Ok(pool) = pool_for_stage(&pools, project, pipeline, stage) {
+                        planned.placement = format!("would run on a new node of pool {pool}");
+                        return planned;
+                    }
                     let reasons: Vec<String> = waiting
                         .map(|waiting| {
                             waiting
@@ -138,18 +124,4 @@ fn build_plan(
 
     submission.warnings.extend(held_warnings);
     Ok(PlanResponse { stages, warnings: submission.warnings, pinned: prediction.pinned })
-}
-
-/// Returns the host path of a mount input.
-fn mount_path(input: &Input) -> Option<String> {
-    match &input.source {
-        Source::Mount { path, .. } => Some(path.clone()),
-        Source::Output { .. }
-        | Source::BestTrial { .. }
-        | Source::TopTrials { .. }
-        | Source::File(_)
-        | Source::Dataset(_)
-        | Source::Remote(_)
-        | Source::Model(_) => None,
-    }
 }

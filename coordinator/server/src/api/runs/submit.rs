@@ -10,10 +10,12 @@ use runyard_controllers::resolve::UncheckedResult;
 use runyard_controllers::sweep::check_earlier_sweeps;
 use runyard_leader::deploy::warnings::deploy_stage_warnings;
 use runyard_leader::deployment_access::check_access;
+use runyard_leader::node_pool::NodePool;
 use runyard_leader::release::{CodeSnapshots, pipeline_to_record};
 use runyard_leader::reuse::select_for_reuse;
 use runyard_leader::run_policy::concurrency_groups;
 use runyard_leader::scheduling::placement::cluster_snapshot;
+use runyard_leader::scheduling::pools::pool_for_stage;
 use runyard_leader::shell::{host_in_stage, limit_time, shell_policy};
 use runyard_leader::{content_key, model_places, stage_spec, stalled_labels, untrusted_labels};
 use runyard_pipeline::{
@@ -32,7 +34,7 @@ use runyard_scheduler::{ClusterSnapshot, check_ever_schedulable};
 use runyard_state::entity::{CommitAncestry, GitInfo, PinnedVersion, Run, RunPolicy, ShellSetup};
 use runyard_state::{Command, CommandReply, DataTriggerChange, IdempotencyKey, State, SubmitRun};
 use runyard_transport::task::blocking;
-use runyard_types::{Digest, ProjectName, StageName, Uid, encode};
+use runyard_types::{Digest, POOL_LABEL, ProjectName, StageName, Uid, encode};
 use tonic::Status;
 
 use super::earlier_run::{self, EarlierRuns};
@@ -405,11 +407,18 @@ pub(crate) fn validate_except_secrets(
     };
     let files = check_file_inputs(ctx, &project, &pipeline, request, blobs)?;
 
-    warnings.extend(check_placement(&view.state, &project, &pipeline, request.strict)?);
+    let pools = ctx.soft_state.pools();
+    warnings.extend(check_placement(&view.state, &pools, &project, &pipeline, request.strict)?);
     warnings.extend(oversized_input_warnings(ctx, &project, &pipeline, &pinned, &files));
     warnings.extend(stalled_labels::warning(&view.state, &project, &pipeline, &pinned));
     check_baselines(&view.state, &project, (&pipeline, &full_pipeline), no_promote.is_none())?;
-    warnings.extend(late_failure_warnings(&view.state, &project, &pipeline, no_promote.is_none()));
+    warnings.extend(late_failure_warnings(
+        &view.state,
+        &pools,
+        &project,
+        &pipeline,
+        no_promote.is_none(),
+    ));
 
     let code_files = match (code_root, blobs) {
         (Some(root), BlobRequirement::Stored) => {
@@ -533,11 +542,16 @@ fn check_file_inputs(
 /// a stage that no node can ever run is an error.
 fn check_placement(
     state: &State,
+    pools: &[Arc<NodePool>],
     project: &ProjectName,
     pipeline: &Pipeline,
     is_strict: bool,
 ) -> Result<Vec<String>, Status> {
-    let cluster = cluster_snapshot(state);
+    let mut cluster = cluster_snapshot(state);
+    // A pool answers for its own nodes, whether or not one is present.
+    if !pools.is_empty() {
+        cluster.nodes.retain(|_, node| !node.labels.contains_key(POOL_LABEL));
+    }
     let mut warnings = Vec::new();
     for stage in &pipeline.stages {
         // A built-in stage fits wherever the stages that need it do, and a sibling wherever its
@@ -551,8 +565,13 @@ fn check_placement(
 
         let schedulable = check_ever_schedulable(&cluster, &stage.resources, stage.nodes);
         let obstacle = schedulable.err().map(|error| error.to_string());
-        if let Some(obstacle) = obstacle.or_else(|| missing_container_support(&cluster, stage)) {
-            let message = format!("stage {}: {obstacle}", stage.name);
+        if let Some(obstacle) = obstacle.or_else(|| missing_container_support(&cluster, stage))
+            && let Err(mut obstacles) = pool_for_stage(pools, project, pipeline, stage)
+        {
+            if pools.is_empty() || !cluster.nodes.is_empty() {
+                obstacles.insert(0, obstacle);
+            }
+            let message = format!("stage {}: {}", stage.name, obstacles.join("; "));
             if is_strict {
                 return Err(Status::failed_precondition(message));
             }

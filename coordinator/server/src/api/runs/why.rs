@@ -20,6 +20,7 @@ use runyard_leader::permissions::check_owner_may_submit;
 use runyard_leader::scheduling::demands::{demand, queue_including_task};
 use runyard_leader::scheduling::input_space::add_input_space;
 use runyard_leader::scheduling::placement::{cluster_snapshot, devices};
+use runyard_leader::scheduling::pools::explain_wait;
 use runyard_leader::scheduling::queue_report::queue_report;
 use runyard_leader::scheduling::sharing::add_sharing_snapshot;
 use runyard_leader::shell::awaits_changes;
@@ -118,7 +119,12 @@ pub(super) fn why(
         TaskState::Queued => explain_queued(state, ctx, task, &mut response),
         TaskState::Waiting => match approval::explain_awaited_approval(state, task) {
             Some(sentence_and_next) => (response.sentence, response.next) = sentence_and_next,
-            None => response.sentence = describe_waiting(state, task),
+            None => {
+                response.sentence = describe_waiting(state, task);
+                let pools = ctx.soft_state.pools();
+                let requests = pools.iter().filter_map(|pool| pool.request_for(&task.key));
+                response.sentence.extend(requests.map(|request| format!("\n{request}")));
+            }
         },
         TaskState::Active => active::explain(state, ctx, task, &mut response),
         _ => ended::explain(state, task, &mut response),
@@ -302,7 +308,10 @@ fn explain_queued(state: &State, ctx: WhyContext<'_>, task: &Task, response: &mu
         })
         .collect();
 
-    response.sentence = if response.nodes_total == 0 {
+    let pools = soft_state.pools();
+    response.sentence = if response.nodes_total == 0 && !pools.is_empty() {
+        "the cluster has no node now".to_owned()
+    } else if response.nodes_total == 0 {
         "no node has joined yet; to add one, run `runyard token create agent`, then `runyard agent --join \
          TOKEN@HOST:PORT` on the host"
             .to_owned()
@@ -323,6 +332,11 @@ fn explain_queued(state: &State, ctx: WhyContext<'_>, task: &Task, response: &mu
         };
         format!("{summary}. {}", reasons.join("; "))
     };
+
+    if let Some(waiting) = queue.iter().find(|it| it.key == task.key && response.position > 0) {
+        let notes = pools.iter().filter_map(|pool| explain_wait(pool, state, waiting));
+        response.sentence.extend(notes.map(|note| format!("\n{note}")));
+    }
 
     let stage = run.and_then(|run| run.definition_of(task));
     if let Some(held) = held_gpus(state, &demand(state, task), stage) {

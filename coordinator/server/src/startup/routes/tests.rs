@@ -387,6 +387,7 @@ fn printed() -> String {
             let (role, place) = match rule.callers {
                 CallerKind::Everybody => ("nothing".to_owned(), ""),
                 CallerKind::JoiningHosts => ("a join token".to_owned(), ""),
+                CallerKind::Autoscalers => ("a pool token".to_owned(), ""),
                 CallerKind::Agents => ("an agent's certificate".to_owned(), ""),
                 CallerKind::Peers => ("a coordinator's certificate".to_owned(), ""),
                 CallerKind::Users(one) if TOKEN_RPCS.contains(&rule.name()) => {

@@ -131,7 +131,7 @@ async fn a21_agents_authenticate_by_key_and_access_only_granted_projects_blobs()
                 let elsewhere = ask(OTHER, &node).await;
                 assert!(is_refused(elsewhere), "{elsewhere:?}: {}", rule.path);
             }
-            CallerKind::Users(_) | CallerKind::Peers => {
+            CallerKind::Users(_) | CallerKind::Autoscalers | CallerKind::Peers => {
                 assert!(is_refused(own), "{own:?}: {}", rule.path)
             }
             CallerKind::JoiningHosts | CallerKind::Everybody => {}
