@@ -106,6 +106,8 @@ pub struct AgentConfig {
     /// Cancel this when the host is about to shut down. The cluster drains the node, and the agent
     /// then exits.
     pub drain_and_exit: CancellationToken,
+    /// The agent cancels `drain_and_exit` itself after this long without workers. `None` stays.
+    pub leave_after: Option<Duration>,
     /// Cancel this if another agent follows at once. The agent stops at a moment when its gateway
     /// has no request in flight.
     pub restart: CancellationToken,
@@ -159,6 +161,7 @@ impl AgentConfig {
             environments: None,
             workers_cgroup: None,
             drain_and_exit: CancellationToken::new(),
+            leave_after: None,
             restart: CancellationToken::new(),
             phase: watch::Sender::default(),
             log: AgentLogBuffer::default(),

@@ -187,7 +187,12 @@ pub async fn run(config: AgentConfig, stop: CancellationToken) -> Result<(), Age
     tasks.spawn("phase", publish_phase(agent.client.connected.subscribe(), config.phase.clone()));
     tasks.spawn(
         "leave",
-        drain::stop_when_drained(config.drain_and_exit.clone(), registry.clone(), stop.clone()),
+        drain::stop_when_drained(
+            config.drain_and_exit.clone(),
+            config.leave_after,
+            registry.clone(),
+            stop.clone(),
+        ),
     );
 
     let is_restart = stop.run_until_cancelled(wait_to_restart(&agent)).await.is_some();

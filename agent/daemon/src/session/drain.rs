@@ -22,22 +22,32 @@ const QUIET_PERIOD: Duration = Duration::from_secs(3);
 /// Interval between checks for remaining workers.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Waits for `leave`, then stops the agent once no workers remain.
+/// Waits for `leave`, or cancels it after `leave_after` without workers. Then stops the agent once no
+/// workers remain.
 pub(crate) async fn stop_when_drained(
     leave: CancellationToken,
+    leave_after: Option<Duration>,
     registry: Arc<WorkerRegistry>,
     stop: CancellationToken,
 ) {
+    if let Some(period) = leave_after {
+        leave.run_until_cancelled(wait_until_empty(&registry, period)).await;
+        leave.cancel();
+    }
     leave.cancelled().await;
     tracing::info!("host is shutting down; draining workers");
 
+    wait_until_empty(&registry, QUIET_PERIOD).await;
+    stop.cancel();
+}
+
+/// Waits until there have been no workers for `period`. A worker counts until its files are uploaded.
+async fn wait_until_empty(registry: &WorkerRegistry, period: Duration) {
     let mut empty_since = Instant::now();
-    while empty_since.elapsed() < QUIET_PERIOD {
+    while empty_since.elapsed() < period {
         tokio::time::sleep(POLL_INTERVAL).await;
         if registry.has_workers() {
             empty_since = Instant::now();
         }
     }
-
-    stop.cancel();
 }

@@ -123,6 +123,9 @@ struct AgentRunArgs {
     /// `checkpoint:`, or whose `timeout:` expires earlier, are placed here
     #[arg(long, value_name = "TIME")]
     until: Option<u64>,
+    /// Leave the cluster and exit after this long without work or uploads
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    leave_after: Option<Duration>,
     #[command(flatten)]
     gateway: Box<gateway_flags::GatewayArgs>,
     /// Serve Prometheus `/metrics` on this address, without authentication
@@ -217,7 +220,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     if run_args.supervise {
         start_daemon_logging(global.verbose, global.color, /* log buffer */ None);
         keep_memory_private();
-        return supervise::run(run_args.dir.resolve()?, Duration::from_secs(run_args.grace)).await;
+        let (dir, grace) = (run_args.dir.resolve()?, Duration::from_secs(run_args.grace));
+        return supervise::run(dir, grace, run_args.leave_after.is_some()).await;
     }
 
     reexec::reap_inherited_children();
@@ -325,6 +329,7 @@ fn build_config(args: AgentRunArgs) -> Result<AgentConfig> {
     config.networks = args.networks;
     config.address = args.advertise;
     config.available_until_ms = args.until.map_or(0, |seconds| seconds.saturating_mul(1_000));
+    config.leave_after = args.leave_after;
     args.gateway.apply(&mut config)?;
     config.metrics = args.metrics;
     config.gpu_check_interval = args.gpu_checks.0;

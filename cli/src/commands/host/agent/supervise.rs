@@ -37,8 +37,8 @@ const FINAL_REPORT_TIMEOUT: Duration = Duration::from_secs(15);
 const FATAL_EXIT_KINDS: [CliErrorKind; 2] = [CliErrorKind::Usage, CliErrorKind::Auth];
 
 /// Runs and restarts the agent until SIGTERM or SIGINT, then drains the workers, giving them
-/// `grace` to shut down.
-pub(super) async fn run(dir: PathBuf, grace: Duration) -> Result<ExitOutcome> {
+/// `grace` to shut down. If the agent `may_leave`, its successful exit ends this process too.
+pub(super) async fn run(dir: PathBuf, grace: Duration, may_leave: bool) -> Result<ExitOutcome> {
     // Move into the agent's leaf cgroup before spawning children, which would otherwise have to
     // move too.
     runyard_daemon::join_agent_cgroup();
@@ -62,6 +62,9 @@ pub(super) async fn run(dir: PathBuf, grace: Duration) -> Result<ExitOutcome> {
             _ = child_exits.recv() => {
                 let Some(code) = reap_children(agent) else { continue };
                 agent = None;
+                if may_leave && code == 0 {
+                    break;
+                }
                 let has_run = AgentProcessInfo::read(&dir).ok().flatten() != stale_status;
                 if let Some(kind) = fatal_exit_kind(code, has_run) {
                     return Ok(ExitOutcome::of(kind));
