@@ -1,5 +1,6 @@
 #!/bin/bash
-# Runs a Runyard node for the duration of a Slurm allocation.
+# Runs a Runyard node for the duration of a Slurm allocation. `runyard nodes autoscale` runs this script in its
+# jobs, without the #SBATCH lines. To submit a job by hand:
 #
 #   token=$(runyard token create agent --expires 7d -q)
 #   RUNYARD_JOIN=$token@HOST:7443 sbatch --gpus 4 --time 8:00:00 deploy/slurm/runyard-agent.sbatch
@@ -23,6 +24,8 @@ dir=${RUNYARD_AGENT_DIR:-${XDG_STATE_HOME:-$HOME/.local/state}/runyard/slurm/$(h
 # Offer the job's resources, not the host's. A job without a memory allocation gets all of the host's memory.
 cpus=${SLURM_CPUS_ON_NODE:-$(nproc)}
 mib=${SLURM_MEM_PER_NODE:-$((${SLURM_MEM_PER_CPU:-0} * cpus + ${SLURM_MEM_PER_GPU:-0} * ${SLURM_GPUS_ON_NODE:-0}))}
+# Slurm gives one CPU by default, and a stage requests one, which would leave all other GPUs idle.
+[ "$cpus" -ge "${SLURM_GPUS_ON_NODE:-0}" ] || cpus=$SLURM_GPUS_ON_NODE
 set -- --cpus "$cpus" "$@"
 [ "$mib" = 0 ] || set -- --memory "${mib}MiB" "$@"
 

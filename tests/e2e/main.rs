@@ -6,6 +6,7 @@
 mod approvals;
 mod archive;
 mod auto_rollback;
+mod autoscale;
 mod backup;
 mod checkpoint_folders;
 mod checkpoints;

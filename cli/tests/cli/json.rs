@@ -48,6 +48,7 @@ const WITHOUT: &[(&str, &str)] = &[
     ("attach", "its output is the stage's"),
     ("cp", "it copies bytes; tests/e2e/exec looks at them"),
     ("port-forward", "it stays until it is stopped"),
+    ("nodes autoscale", "it stays until it is stopped"),
     (
         "agent upgrade",
         "it needs an agent under systemd; tests/e2e/install looks at what comes of it",

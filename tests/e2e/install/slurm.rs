@@ -1,5 +1,7 @@
 //! Tests `deploy/slurm` on a one-node Slurm, whose allocations become nodes of a cluster.
 
+mod autoscale;
+
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -60,6 +62,11 @@ struct Slurm {
 impl Slurm {
     /// Starts Slurm and waits until its node accepts jobs. `proctrack` decides which processes it signals.
     fn start(dir: PathBuf, proctrack: &str) -> Self {
+        Self::with_nodes(dir, proctrack, 1)
+    }
+
+    /// Starts Slurm with `count` nodes, all on this host.
+    fn with_nodes(dir: PathBuf, proctrack: &str, count: usize) -> Self {
         let host = nix::unistd::gethostname().expect("a name").into_string().expect("text");
         let host = host.split('.').next().expect("a part");
         let user = nix::unistd::User::from_uid(nix::unistd::geteuid()).expect("asked");
@@ -67,14 +74,20 @@ impl Slurm {
         let cpus = std::thread::available_parallelism().expect("told");
         let [control, node] = [(); 2].map(|()| free_address().port());
         let at = dir.display();
+        let others: Vec<String> = (1..count).map(|number| format!("other{number}")).collect();
+        let other_nodes = others.iter().map(|name| {
+            let port = free_address().port();
+            format!("NodeName={name} NodeAddr=127.0.0.1 Port={port} CPUs={cpus} RealMemory=1000\n")
+        });
+        let other_nodes = other_nodes.collect::<Vec<_>>().concat();
         let conf = format!(
             "ClusterName=test\nSlurmctldHost={host}(127.0.0.1)\nSlurmUser={user}\nSlurmdUser={user}\n\
              SlurmctldPort={control}\nSlurmdPort={node}\nAuthType=auth/munge\nAuthInfo=socket={at}/munge.socket\n\
-             StateSaveLocation={at}/state\nSlurmdSpoolDir={at}/spool\n\
-             SlurmctldPidFile={at}/control.pid\nSlurmdPidFile={at}/node.pid\n\
+             StateSaveLocation={at}/state\nSlurmdSpoolDir={at}/spool-%n\n\
+             SlurmctldPidFile={at}/control.pid\nSlurmdPidFile={at}/%n.pid\n\
              ProctrackType=proctrack/{proctrack}\nTaskPlugin=task/none\nJobAcctGatherType=jobacct_gather/none\n\
              SelectType=select/cons_tres\nSelectTypeParameters=CR_CPU_Memory\nReturnToService=2\n\
-             NodeName={host} NodeAddr=127.0.0.1 CPUs={cpus} RealMemory=1000\n\
+             NodeName={host} NodeAddr=127.0.0.1 CPUs={cpus} RealMemory=1000\n{other_nodes}\
              PartitionName=all Nodes=ALL Default=YES MaxTime=INFINITE\n"
         );
         write_files(
@@ -99,13 +112,16 @@ impl Slurm {
             slurm.dir.join("munge.socket").exists().then_some(()).ok_or_else(|| slurm.log("munged"))
         });
         slurm.begin("slurmctld", &["-D".to_owned()]);
-        slurm.begin("slurmd", &["-D".to_owned()]);
+        for name in std::iter::once(host.to_owned()).chain(others) {
+            slurm.begin("slurmd", &["-D".to_owned(), "-N".to_owned(), name]);
+        }
         slurm.wait_idle();
         slurm
     }
 
     fn begin(&mut self, program: &str, args: &[String]) {
-        let log = fs_err::File::create(self.dir.join(program)).expect("a log").into_parts().0;
+        let log = fs_err::OpenOptions::new().create(true).append(true).open(self.dir.join(program));
+        let log = log.expect("a log").into_parts().0;
         let again = log.try_clone().expect("a descriptor");
         let mut command = self.command(program);
         command.args(args).stdout(again).stderr(log);
@@ -305,7 +321,7 @@ fn submit_recipe(cluster: &Cluster, slurm: &Slurm) {
     let page =
         fs_err::read_to_string(repository().join("docs/guide/install-hosts.md")).expect("the page");
     let mut blocks = page.split("```").filter_map(|block| block.strip_prefix("sh\n"));
-    let recipe = blocks.find(|block| block.contains("sbatch")).expect("a block");
+    let recipe = blocks.find(|block| block.contains("runyard-agent.sbatch")).expect("a block");
     assert!(recipe.contains("trainer.example.org:7443"), "{recipe}");
     let recipe = recipe
         .replace("trainer.example.org:7443", &cluster.address())

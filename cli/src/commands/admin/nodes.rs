@@ -1,5 +1,6 @@
 //! `runyard nodes`: lists and manages nodes, the hosts that run an agent.
 
+mod autoscale;
 mod labels;
 mod maintenance;
 mod upgrade;
@@ -98,6 +99,12 @@ enum NodesCommand {
     /// nodes are upgraded once the previous ones have been ready and healthy for a while. The
     /// upgrade halts at the first node that fails, and that node is rolled back to its old version.
     Upgrade(Box<upgrade::Args>),
+    /// Start nodes while work waits, as Slurm jobs or with your own commands
+    ///
+    /// Keep it running, for example on a login node. Its nodes leave when they are idle. An admin's
+    /// first start creates a credential that can do nothing else; other users get one from an admin's
+    /// `runyard token create pool NAME`. A restart continues with the jobs that it had requested.
+    Autoscale(Box<autoscale::Args>),
     /// Remove a lost node from the cluster and revoke its certificate
     Rm {
         /// Node name
@@ -121,6 +128,7 @@ enum NodesCommand {
 /// Runs a `runyard nodes` subcommand.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let client = match &args.verb {
+        NodesCommand::Autoscale(args) => return Box::pin(autoscale::run(args, env)).await,
         NodesCommand::Ls | NodesCommand::Get { .. } => env.read_only_client().await?,
         NodesCommand::Maintenance(args) if args.only_reads() => env.read_only_client().await?,
         NodesCommand::Upgrade(args) if args.only_reads() => env.read_only_client().await?,
@@ -128,6 +136,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     };
 
     match args.verb {
+        // It has returned above, because it connects with its own credential.
+        NodesCommand::Autoscale(_) => {}
         NodesCommand::Ls => env.printer.show(&NodeList(list(&client).await?))?,
         NodesCommand::Get { name } => {
             let node = get(&client, &name).await?;

@@ -28,10 +28,10 @@ pub(crate) struct Args {
 enum TokenCommand {
     /// Create a token; it is printed once and only its hash is stored
     Create {
-        /// Kind of token: for a user, or a single-use join token for an agent or coordinator
+        /// Kind of token: for a user or a pool, or a single-use join token for an agent or coordinator
         #[arg(value_enum, default_value = "user")]
         kind: TokenKindArg,
-        /// User that the token belongs to; for a join token, a description
+        /// User or pool that the token belongs to; for a join token, a description
         #[arg(default_value = "")]
         name: String,
         /// Equivalent to `user NAME`
@@ -41,7 +41,7 @@ enum TokenCommand {
         /// project only
         #[arg(long, value_enum)]
         role: Option<RoleArg>,
-        /// Lifetime of the token; by default a user token never expires, and a join token lasts 1h.
+        /// Lifetime of the token; by default a user or pool token never expires, and a join token lasts 1h.
         /// An agent's is limited to 30d, and a coordinator's to 1h
         #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
         expires: Option<Duration>,
@@ -109,6 +109,8 @@ enum TokenKindArg {
     Agent,
     /// An additional coordinator
     Peer,
+    /// For `nodes autoscale`: it can only enrol and remove the nodes of the pool NAME
+    Pool,
 }
 
 impl TokenKindArg {
@@ -117,6 +119,7 @@ impl TokenKindArg {
             Self::User => "user",
             Self::Agent => "agent",
             Self::Peer => "peer",
+            Self::Pool => "pool",
         }
     }
 }
@@ -272,6 +275,9 @@ async fn create(
     match kind {
         TokenKindArg::Agent => env.printer.suggest_command("runyard agent --join TOKEN@HOST:PORT"),
         TokenKindArg::Peer => env.printer.suggest_command("runyard server join TOKEN@HOST:PORT"),
+        TokenKindArg::Pool => env.printer.suggest_command(
+            "RUNYARD_JOIN=TOKEN@HOST:PORT runyard nodes autoscale --max N -- sbatch FLAGS",
+        ),
         TokenKindArg::User => env.printer.suggest_command("runyard login HOST:PORT --pin SHA256 (paste the token at the prompt; `runyard cert ls` shows \
              the pin)"),
     }

@@ -129,7 +129,7 @@ impl QueueView {
             .then(|| self.shares(CPU_COLUMNS, |share| share.cpu));
         let shares: Vec<Table> =
             [gpus].into_iter().chain(cpus).filter(|table| !table.is_empty()).collect();
-        if tasks.is_empty() && shares.is_empty() {
+        if tasks.is_empty() && shares.is_empty() && self.0.pool_notes.is_empty() {
             return None;
         }
 
@@ -139,6 +139,12 @@ impl QueueView {
         sections.extend(
             reservations
                 .map(|reservation| format!("{}\n", escape(&describe_reservation(reservation)))),
+        );
+        sections.extend(
+            self.0
+                .pool_notes
+                .iter()
+                .map(|note| note.lines().map(|line| escape(line) + "\n").collect::<String>()),
         );
         sections.extend(shares.iter().map(render));
         Some(sections.join("\n"))

@@ -116,9 +116,14 @@ pub(crate) struct RunSourceArgs {
     /// conda environment [default there: the active one]
     #[arg(long, value_name = "FILE", requires = "command")]
     pub(super) python: Option<PathBuf>,
-    /// Timeout of a script's stage. Not a flag, because `run --timeout` limits how long the client
-    /// waits.
-    #[arg(skip)]
+    /// Stop the command after this long, such as 2h; required to run on a node with an end time, such
+    /// as a Slurm allocation
+    #[arg(
+        long = "time-limit",
+        value_name = "DURATION",
+        requires = "command",
+        conflicts_with = "file"
+    )]
     pub(super) stage_timeout: Option<String>,
     /// Keep a file or directory that the command writes, as an output named NAME
     #[arg(long = "out", value_name = "NAME=PATH", requires = "command")]

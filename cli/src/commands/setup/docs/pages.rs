@@ -78,6 +78,7 @@ pub(super) static PAGES: &[Page] = pages![
     "reference/cli",
     "reference/pipeline",
     "guide/cluster",
+    "guide/autoscale",
     "guide/install-hosts",
     "guide/share",
     "guide/operate",
