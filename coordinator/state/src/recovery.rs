@@ -44,7 +44,7 @@ impl State {
         let unused_join_tokens: Vec<String> = self
             .tokens
             .values()
-            .filter(|token| token.kind != TokenKind::User && !token.used)
+            .filter(|token| !matches!(token.kind, TokenKind::User | TokenKind::Pool) && !token.used)
             .map(|token| token.id.clone())
             .collect();
         for id in unused_join_tokens {

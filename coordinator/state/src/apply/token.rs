@@ -2,7 +2,7 @@
 
 use std::ops::Bound;
 
-use runyard_types::{Digest, DurationMs, TimestampMs};
+use runyard_types::{Digest, DurationMs, POOL_LABEL, TimestampMs};
 
 use crate::command::{BindToken, CreateToken, RaiseTokenAlarm, RevokeToken};
 use crate::entity::{JoinBinding, JoinedMember, Token, TokenKind};
@@ -208,6 +208,14 @@ impl State {
             self.check_requester_is_admin(&requester, token.project.as_ref())?;
             let survives = |other: &Token| other.id != *id;
             self.check_admin_token_remains(&requester, &token.name, survives)?;
+        }
+
+        // Revoke the unused join tokens of a pool too, with which its token's holder could still add nodes.
+        let pool = (token.kind == TokenKind::Pool).then_some(&token.name);
+        let is_of_pool = |it: &&Token| pool.is_some() && it.binding.labels.get(POOL_LABEL) == pool;
+        let joins = self.tokens.values().filter(is_of_pool).filter(|it| !it.used);
+        for join in Vec::from_iter(joins.map(|it| it.id.clone())) {
+            self.invalidate_token(&join, |token| token.revoked = true);
         }
 
         self.invalidate_token(id, |token| token.revoked = true);

@@ -1,12 +1,12 @@
 //! Tests nodes and join tokens.
 
-use runyard_state::entity::{Eligibility, Liveness, NodeReachability, TokenKind};
+use runyard_state::entity::{Eligibility, JoinBinding, Liveness, NodeReachability, TokenKind};
 use runyard_state::{
-    Command, CommandError, CreateToken, JoinNode, NodeHello, RaiseTokenAlarm, RemoveNode,
-    RevokeToken, SetDevices, SetEligibility, SetHealth, SetLiveness, SetOrphans,
+    BindToken, Command, CommandError, CreateToken, JoinNode, NodeHello, RaiseTokenAlarm,
+    RemoveNode, RevokeToken, SetDevices, SetEligibility, SetHealth, SetLiveness, SetOrphans,
     SetUnreachableNodes, StopOrphan,
 };
-use runyard_types::{ByteSize, CpuMilli, Digest, DurationMs, Outcome, TimestampMs};
+use runyard_types::{ByteSize, CpuMilli, Digest, DurationMs, Outcome, POOL_LABEL, TimestampMs};
 
 use super::common::{TestEnv, hello, node, worker};
 use super::pipelines::{GANG, TWO};
@@ -62,6 +62,28 @@ fn expired_and_revoked_join_tokens_are_rejected() {
     env.ok(revoke("gone"));
     assert!(matches!(env.refusal(join("n1", "gone", "gone")), CommandError::Denied { .. }));
     assert_eq!(env.refused(revoke("none")), "token `none` not found");
+}
+
+#[test]
+fn revoking_a_pool_token_revokes_the_join_tokens_of_that_pool_and_a_restore_keeps_the_other() {
+    let mut env = TestEnv::new();
+    env.finalize();
+    for pool in ["a", "b"] {
+        let Command::CreateToken(create) = token(pool, TokenKind::Pool) else { unreachable!() };
+        env.ok(Command::CreateToken(CreateToken { name: pool.into(), ..create }));
+        let id = format!("join-{pool}");
+        env.ok(token(&id, TokenKind::AgentJoin));
+        let labels = [(POOL_LABEL.to_owned(), pool.to_owned())].into();
+        let binding = JoinBinding { labels, ..JoinBinding::default() };
+        env.ok(Command::BindToken(BindToken { id, binding }));
+    }
+
+    env.ok(Command::RevokeToken(RevokeToken { id: "a".into(), principal: "ops".into() }));
+    assert!(matches!(env.refusal(join("n1", "join-a", "join-a")), CommandError::Denied { .. }));
+    env.ok(join("n2", "join-b", "join-b"));
+
+    env.state.rebootstrap(None);
+    assert!(env.state.tokens.get("b").is_some_and(|token| !token.revoked));
 }
 
 #[test]
