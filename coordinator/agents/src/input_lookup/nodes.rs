@@ -11,6 +11,7 @@ use runyard_leader::scheduling::placement::feasible_nodes;
 use runyard_leader::scheduling::pools::can_provide_node;
 use runyard_pipeline::git_requirements::is_commit;
 use runyard_proto::agent::{SurveyReport, SurveyRequest, to_agent};
+use runyard_state::entity::TokenKind;
 use runyard_types::{Arch, Digest, NodeName};
 use tokio::time::Instant;
 
@@ -31,6 +32,8 @@ const AGENT_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Polling interval while waiting for a node, without which a stage with an image or a git
 /// requirement cannot start.
 const NODE_POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// How long a new leader waits for the first report of an autoscaler.
+const POOL_REPORT_TIMEOUT_MS: u64 = 30_000;
 /// Maximum number of nodes asked about one subject.
 const NODES_MAX: usize = 64;
 const NO_NODE: &str = "no node that provides it and could run the stage is accepting work";
@@ -138,9 +141,12 @@ pub(super) async fn look_up_input_fingerprint(
     Ok(InputFingerprint { digest, commit: fingerprint.commit, arch })
 }
 
-/// Returns whether an autoscaler will start a node that could answer.
+/// Returns whether an autoscaler will start a node that could answer, or has yet to tell this leader.
 fn awaits_pool(ctx: &InputLookupContext, query: &LookupQuery) -> bool {
-    can_provide_node(&ctx.soft_state.pools(), &ctx.replicated.local_view().state, &query.demand)
+    let view = ctx.replicated.local_view();
+    let is_unknown = ctx.soft_state.leadership_age_ms() < POOL_REPORT_TIMEOUT_MS
+        && view.state.tokens.values().any(|it| it.kind == TokenKind::Pool && !it.revoked);
+    is_unknown || can_provide_node(&ctx.soft_state.pools(), &view.state, &query.demand)
 }
 
 /// Returns `digest` if all other candidate nodes find the same digest on their local disks.

@@ -325,13 +325,12 @@ pub fn stage_demand(project: &ProjectName, pipeline: &Pipeline, stage: &Stage) -
     });
 
     let time = RequiredTime::of_stage(stage);
-    let replica_ms = stage.deploy().and_then(|_| replica_time_ms(&stage.resources));
     Demand {
         nodes: stage.nodes,
         network: stage.network.clone(),
         mounts: mounts.collect(),
         needs_container: stage.definitions().any(|it| it.image.is_some()),
-        max_duration_ms: replica_ms.or(time.ms),
+        max_duration_ms: time.ms,
         unsaved_ms: time.unsaved_ms,
         ..Demand::new(key, stage.resources.clone())
     }

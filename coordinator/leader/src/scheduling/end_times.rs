@@ -30,7 +30,9 @@ impl RequiredTime {
     }
 
     fn new(stage: &Stage, unsaved_ms: u64) -> Self {
-        let finish_ms = stage.timeout.map(time_limit_ms);
+        // The lookups and built-in stages of a deploy stage may run wherever its replicas may.
+        let replica_ms = stage.deploy().and_then(|_| replica_time_ms(&stage.resources));
+        let finish_ms = replica_ms.or(stage.timeout.map(time_limit_ms));
         // The extra tenth keeps the task from jobs of the length that was too short.
         let run_ms = unsaved_ms.saturating_add(unsaved_ms / 10);
         match resumable(stage).map(|it| time_limit_ms(it.grace).saturating_add(run_ms)) {
