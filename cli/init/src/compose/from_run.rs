@@ -31,8 +31,8 @@ use crate::repository::Repository;
 use crate::shell;
 
 const TRAIN_STAGE: &str = "train";
-/// The keys of the run's stage that every stage needs.
-const SHARED_KEYS: [&str; 3] = ["python", "image", "env"];
+/// The keys of the run's stage that every stage needs. Without `timeout`, none runs in a Slurm job.
+const SHARED_KEYS: [&str; 4] = ["python", "image", "env", "timeout"];
 const EXAMPLE_TEST_DATA: &str = "data/val";
 const METRICS_SHOWN_MAX: usize = 20;
 

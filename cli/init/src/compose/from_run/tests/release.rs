@@ -60,6 +60,15 @@ fn server_and_test_data_give_the_whole_pipeline() {
 }
 
 #[test]
+fn evaluation_gets_the_time_limit_of_the_run() {
+    let mut run = observed("test.csv", "out/m.pt");
+    run.submission.stage.insert("timeout".into(), json!("2h"));
+    let (_, pipeline) = release(&run, &options(Some(SERVER), "test.csv", "")).expect("fits");
+    let has_limit = |name: &str| pipeline.stage(name).expect("exists").timeout.is_some();
+    assert_eq!(["train", "eval", "serve"].map(has_limit), [true, true, false]);
+}
+
+#[test]
 fn server_and_evaluation_get_one_gpu_of_the_trainings_kind_unless_served_on_the_cpu() {
     let mut run = observed("test.csv", "out/m.pt");
     let on_gpu = options(Some(SERVER), "test.csv", "");
