@@ -61,7 +61,7 @@ pub(super) async fn report(
     }
 
     let mut pool = NodePool {
-        name: token.name,
+        name: token.name.clone(),
         max_nodes: max_nodes as usize,
         jobs,
         // A shape that another release wrote may be unreadable. The next node gives a new one.
@@ -70,7 +70,6 @@ pub(super) async fn report(
         problem,
         awaited_jobs: BTreeMap::new(),
     };
-    let token_id = token.id;
     let view = ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
     let ctx = ctx.clone();
     // A pass over the whole queue is too long for an async task.
@@ -80,7 +79,7 @@ pub(super) async fn report(
         let lookups = ctx.fingerprint_lookups.underway_demands();
         let decision = decide(soft_state, state, ctx.replicated.elapsed(state), &pool, &lookups);
         let shape = pool.shape.as_ref().and_then(|it| serde_json::to_string(it).ok());
-        soft_state.set_pool(&token_id, NodePool { awaited_jobs: decision.awaited_jobs, ..pool });
+        soft_state.set_pool(&token.id, NodePool { awaited_jobs: decision.awaited_jobs, ..pool });
 
         let authorities = ctx.identity.authorities().certificates();
         ReportPoolResponse {
@@ -90,6 +89,7 @@ pub(super) async fn report(
             shape: shape.unwrap_or_default(),
             authorities_der: authorities.iter().map(|ca| ca.to_vec().into()).collect(),
             addresses: ctx.identity.cluster_addresses(state),
+            pool: token.name,
         }
     });
     deciding.await.map_err(task_failed("decide on the pool's jobs"))

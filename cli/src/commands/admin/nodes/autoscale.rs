@@ -19,7 +19,6 @@ use runyard_errors::{CliError, CliErrorKind, ExitOutcome, Result};
 use runyard_types::Name;
 
 use self::host_commands::HostCommands;
-use self::phase::Timeouts;
 use self::provider::Provider;
 use self::record::PoolFolder;
 use self::runner::Autoscaler;
@@ -94,12 +93,14 @@ pub(super) async fn run(args: &Args, env: &CommandContext) -> Result<ExitOutcome
     agent_flags.extend(user_flags.map(str::to_owned));
     let provider = match args.start.clone().zip(args.stop.clone()) {
         Some((start, stop)) => Provider::Commands(HostCommands::new(start, stop, &agent_flags)),
-        None => Provider::Slurm(Slurm::probe(name, &args.sbatch, agent_flags).await?),
+        None => Provider::Slurm(
+            Box::pin(Slurm::new(&mut record, name, &args.sbatch, agent_flags)).await?,
+        ),
     };
     Box::pin(record.credential.ensure(env, name)).await?;
 
-    let timeouts = Timeouts::new(args.idle, args.join_timeout);
-    let mut autoscaler = Autoscaler::new(env, name, args.max, timeouts, (folder, record), provider);
+    let mut autoscaler =
+        Autoscaler::new(env, name, args.max, args.join_timeout, (folder, record), provider);
     // Cancel-safe: every step is recorded before it is taken.
     let finished = tokio::select! {
         result = Box::pin(autoscaler.run()) => Some(result),

@@ -85,12 +85,10 @@ impl PoolCredential {
     pub(super) fn update(&mut self, report: &v1::ReportPoolResponse) {
         let authorities = updated_authorities(&self.trusted_cas(), &report.authorities_der);
         self.authorities = authorities.iter().map(|ca| ca.to_vec()).collect();
-        // The address of a single coordinator already works, possibly through a tunnel.
-        if report.addresses.len() > 1 {
-            for address in &report.addresses {
-                if !self.addresses.contains(address) {
-                    self.addresses.push(address.clone());
-                }
+        // Hosts join at these addresses too, and the user's own may be loopback or a tunnel.
+        for address in &report.addresses {
+            if !self.addresses.contains(address) {
+                self.addresses.push(address.clone());
             }
         }
     }

@@ -1,10 +1,9 @@
 //! The life of one host, as a pure function of what its provider and the leader say.
 
-use std::time::Duration;
-
 use serde::{Deserialize, Serialize};
 
-const MINUTE_MS: u64 = 60_000;
+/// A queued job keeps its place this long without demand, which pauses between stages.
+const UNNEEDED_MS: u64 = 60_000;
 
 /// How far a host has come. Times are wall-clock times.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -17,9 +16,10 @@ pub(super) enum Phase {
     Booting {
         since_ms: u64,
     },
-    Joined {
-        idle_since_ms: Option<u64>,
-    },
+    /// Its agent has connected, but has none of the work for which the job was requested. Another job
+    /// would fare no better, so this one still counts as arriving.
+    Connected,
+    Joined,
     /// The provider is asked to stop the host until it has.
     Stopping,
     /// Only its node and its token remain to be removed.
@@ -45,38 +45,19 @@ pub(super) enum NodeStatus {
     Awaited,
     /// There is no node, and no work waits for one.
     Unneeded,
-    Busy,
-    Idle,
+    /// There is a node, and its job has no work although some waits for it.
+    Unused,
+    /// There is a node, and its job has work or none waits for it.
+    Present,
     /// Its agent has left, or the node is lost.
     Left,
-}
-
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Timeouts {
-    join_ms: u64,
-    /// A queued job keeps its place this long without demand, which pauses between stages.
-    unneeded_ms: u64,
-    /// An agent that is idle this long was started without its flags, and will never leave.
-    idle_ms: u64,
-}
-
-impl Timeouts {
-    pub(super) fn new(idle: Duration, join: Duration) -> Self {
-        let to_ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-        let idle_ms = to_ms(idle);
-        Self {
-            join_ms: to_ms(join),
-            unneeded_ms: idle_ms.min(MINUTE_MS),
-            idle_ms: idle_ms.saturating_add(idle_ms.max(MINUTE_MS)),
-        }
-    }
 }
 
 impl Phase {
     pub(super) const NEW: Self = Self::Requested { unneeded_since_ms: None };
 
     pub(super) fn is_arriving(self) -> bool {
-        matches!(self, Self::Requested { .. } | Self::Booting { .. })
+        matches!(self, Self::Requested { .. } | Self::Booting { .. } | Self::Connected)
     }
 
     pub(super) fn is_ending(self) -> bool {
@@ -89,9 +70,9 @@ impl Phase {
         host: HostStatus,
         node: NodeStatus,
         now_ms: u64,
-        timeouts: Timeouts,
+        join_timeout_ms: u64,
     ) -> (Self, Option<&'static str>) {
-        use NodeStatus::{Awaited, Busy, Idle, Left, NoCoordinator, Unneeded};
+        use NodeStatus::{Awaited, Left, NoCoordinator, Present, Unneeded, Unused};
         let has_passed = |since_ms: u64, ms: u64| now_ms.saturating_sub(since_ms) >= ms;
 
         let phase = match (self, host, node) {
@@ -99,20 +80,22 @@ impl Phase {
             // Without a coordinator, even a host that has not been seen to join may have work.
             (Self::Stopping | Self::Stopped, _, _) | (_, _, NoCoordinator) => self,
 
-            (Self::Joined { .. }, HostStatus::Ended, _)
-            | (_, HostStatus::Ended, Busy | Idle | Left) => Self::Stopped,
-            // An operator may have removed the node.
-            (_, _, Left) | (Self::Joined { .. }, _, Awaited | Unneeded) => Self::Stopping,
-            (_, _, Busy) => Self::Joined { idle_since_ms: None },
-            (Self::Joined { idle_since_ms: Some(since_ms) }, _, Idle) => {
-                if has_passed(since_ms, timeouts.idle_ms) { Self::Stopping } else { self }
+            (Self::Connected, _, Left) => {
+                return (Self::Stopping, Some("joined, but got none of the waiting work"));
             }
-            (_, _, Idle) => Self::Joined { idle_since_ms: Some(now_ms) },
+            (Self::Connected | Self::Joined, HostStatus::Ended, _)
+            | (_, HostStatus::Ended, Unused | Present | Left) => Self::Stopped,
+            // An operator may have removed the node.
+            (_, _, Left) | (Self::Connected | Self::Joined, _, Awaited | Unneeded) => {
+                Self::Stopping
+            }
+            (_, _, Present) | (Self::Joined, _, Unused) => Self::Joined,
+            (_, _, Unused) => Self::Connected,
 
             // From here on, the host has no node.
             (_, HostStatus::Ended, _) => return (Self::Stopped, Some("ended before it joined")),
             (_, HostStatus::StartFailed, _) => return (Self::Stopping, Some("failed to start")),
-            (Self::Booting { since_ms }, _, _) if has_passed(since_ms, timeouts.join_ms) => {
+            (Self::Booting { since_ms }, _, _) if has_passed(since_ms, join_timeout_ms) => {
                 return (Self::Stopping, Some("did not join within --join-timeout"));
             }
             (Self::Booting { .. }, _, _) => self,
@@ -120,7 +103,7 @@ impl Phase {
             (Self::Requested { .. }, _, Awaited) => Self::NEW,
             (Self::Requested { unneeded_since_ms }, _, Unneeded) => {
                 let since_ms = unneeded_since_ms.unwrap_or(now_ms);
-                if host == HostStatus::Queued && has_passed(since_ms, timeouts.unneeded_ms) {
+                if host == HostStatus::Queued && has_passed(since_ms, UNNEEDED_MS) {
                     Self::Stopping
                 } else {
                     Self::Requested { unneeded_since_ms: Some(since_ms) }
@@ -134,26 +117,31 @@ impl Phase {
 #[cfg(test)]
 mod tests {
     use HostStatus::{Ended, Queued, Running, StartFailed, Unknown};
-    use NodeStatus::{Awaited, Busy, Idle, Left, NoCoordinator, Unneeded};
+    use NodeStatus::{Awaited, Left, NoCoordinator, Present, Unneeded, Unused};
 
     use super::*;
 
     /// Returns a new host's phase after these observations, each at a minute, and its number of failures.
     fn after(steps: &[(u64, HostStatus, NodeStatus)]) -> (Phase, usize) {
-        let timeouts = Timeouts::new(Duration::from_secs(300), Duration::from_secs(600));
         steps.iter().fold((Phase::NEW, 0), |(phase, failures), &(minute, host, node)| {
-            let (phase, failure) = phase.next(host, node, minute * MINUTE_MS, timeouts);
+            let (phase, failure) = phase.next(host, node, minute * 60_000, 600_000);
             (phase, failures + usize::from(failure.is_some()))
         })
     }
 
     #[test]
-    fn host_is_stopped_once_its_agent_has_left_or_outstays_its_idle_time() {
-        assert_eq!(after(&[(0, Running, Busy), (99, Running, Left)]), (Phase::Stopping, 0));
+    fn host_is_stopped_only_once_its_agent_has_left() {
+        assert_eq!(after(&[(0, Running, Present), (99, Running, Left)]), (Phase::Stopping, 0));
         assert_eq!(after(&[(0, Running, Left), (1, Ended, NoCoordinator)]), (Phase::Stopped, 0));
-        assert_eq!(after(&[(0, Running, Idle), (10, Running, Idle)]), (Phase::Stopping, 0));
-        let steps = [(0, Running, Idle), (5, Running, Busy), (10, Running, Idle)];
-        assert!(!after(&steps).0.is_ending());
+        assert_eq!(after(&[(0, Running, Present), (999, Running, Unused)]), (Phase::Joined, 0));
+    }
+
+    #[test]
+    fn node_that_gets_none_of_the_waiting_work_holds_back_other_jobs_and_then_fails() {
+        assert!(after(&[(0, Running, Unused), (99, Running, Unused)]).0.is_arriving());
+        assert_eq!(after(&[(0, Running, Unused), (5, Running, Left)]), (Phase::Stopping, 1));
+        let steps = [(0, Running, Unused), (1, Running, Present), (6, Running, Left)];
+        assert_eq!(after(&steps), (Phase::Stopping, 0));
     }
 
     #[test]
@@ -175,7 +163,7 @@ mod tests {
 
     #[test]
     fn no_host_is_stopped_without_a_coordinator() {
-        for node in [Awaited, Unneeded, Busy, Idle] {
+        for node in [Awaited, Unneeded, Unused, Present] {
             let steps = [(0, Running, node), (999, Running, NoCoordinator)];
             assert!(!after(&steps).0.is_ending(), "{node:?}");
         }

@@ -19,7 +19,7 @@ impl Provider {
     /// Returns the time from a node's start to its end time, if it is known to have one.
     pub(super) fn lifetime_ms(&self) -> Option<u64> {
         match self {
-            Self::Slurm(slurm) => slurm.lifetime_ms,
+            Self::Slurm(slurm) => slurm.allocation.lifetime_ms,
             Self::Commands(_) => None,
         }
     }

@@ -21,14 +21,26 @@ const OUTPUT_BYTES_MAX: u64 = 1_500;
 #[serde(default)]
 pub(super) struct PoolRecord {
     pub(super) credential: PoolCredential,
+    /// The name of the pool in which the jobs are enrolled.
+    pub(super) pool: String,
     pub(super) uses_slurm: bool,
     /// The arguments that determine what a node offers.
     settings: Vec<String>,
     /// The leader's description of the newest node that had these settings.
     pub(super) shape: String,
+    pub(super) allocation: Option<Allocation>,
     /// Oldest first.
     pub(super) jobs: Vec<Job>,
     pub(super) failures: Failures,
+}
+
+/// What Slurm makes of the user's flags.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Allocation {
+    pub(super) lifetime_ms: Option<u64>,
+    /// The tasks and the `[TYPE:]COUNT` of GPUs that the flags request for a whole job.
+    pub(super) tasks: usize,
+    pub(super) gpus: Option<String>,
 }
 
 /// The jobs that have failed since a host last joined.
@@ -40,11 +52,13 @@ pub(super) struct Failures {
 }
 
 impl PoolRecord {
-    /// Forgets what was learned with other settings.
+    /// Forgets what was learned, unless jobs with the same settings remain. A start script or a
+    /// partition may have changed too.
     pub(super) fn adopt_settings(&mut self, settings: Vec<String>) {
-        if settings != self.settings {
+        if settings != self.settings || self.jobs.is_empty() {
             self.settings = settings;
             self.shape.clear();
+            self.allocation = None;
             self.failures = Failures::default();
             self.jobs.iter_mut().for_each(|job| job.is_outdated = true);
         }

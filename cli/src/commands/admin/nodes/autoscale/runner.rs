@@ -12,7 +12,7 @@ use runyard_transport::task::blocking;
 use ulid::Ulid;
 
 use super::credential::with_token_help;
-use super::phase::{HostStatus, NodeStatus, Phase, Timeouts};
+use super::phase::{HostStatus, NodeStatus, Phase};
 use super::provider::Provider;
 use super::record::{Failures, Host, Job, PoolFolder, PoolRecord};
 
@@ -26,7 +26,7 @@ pub(super) struct Autoscaler<'a> {
     printer: &'a Printer,
     name: &'a str,
     max_nodes: u32,
-    timeouts: Timeouts,
+    join_timeout_ms: u64,
     folder: PoolFolder,
     record: PoolRecord,
     /// What was last written to the folder.
@@ -40,12 +40,23 @@ impl<'a> Autoscaler<'a> {
         env: &'a CommandContext,
         name: &'a str,
         max_nodes: u32,
-        timeouts: Timeouts,
+        join_timeout: Duration,
         (folder, record): (PoolFolder, PoolRecord),
         provider: Provider,
     ) -> Self {
         let (printer, saved) = (&env.printer, PoolRecord::default());
-        Self { printer, name, max_nodes, timeouts, folder, record, saved, provider, client: None }
+        let join_timeout_ms = u64::try_from(join_timeout.as_millis()).unwrap_or(u64::MAX);
+        Self {
+            printer,
+            name,
+            max_nodes,
+            join_timeout_ms,
+            folder,
+            record,
+            saved,
+            provider,
+            client: None,
+        }
     }
 
     pub(super) fn has_jobs(&self) -> bool {
@@ -115,8 +126,17 @@ impl<'a> Autoscaler<'a> {
             problem: record.failures.last.clone(),
         };
         let report = request_once(client.fleet().report_pool(request)).await?;
+        // The leader shows this token none of the other pool's nodes, so they would all be stopped.
+        if !record.jobs.is_empty() && !record.pool.is_empty() && record.pool != report.pool {
+            let message = format!(
+                "the token is for pool {}, but hosts of pool {} remain; give each pool its own --name",
+                report.pool, record.pool
+            );
+            return Err(CliError::new(CliErrorKind::Auth, message));
+        }
 
         self.client = Some(client);
+        record.pool.clone_from(&report.pool);
         record.credential.update(&report);
         record.shape.clone_from(&report.shape);
         Ok(report)
@@ -130,11 +150,11 @@ impl<'a> Autoscaler<'a> {
         let now_ms = wall_ms();
         for job in jobs {
             let mut failure = None;
-            for host in &mut job.hosts {
+            let nodes = Vec::from_iter(job.hosts.iter().map(|host| node_status(report, job, host)));
+            for (host, node) in job.hosts.iter_mut().zip(nodes) {
                 let status = statuses.get(&host.name).copied().unwrap_or(HostStatus::Unknown);
-                let node = node_status(report, &job.name, &host.name);
-                let (phase, failed) = host.phase.next(status, node, now_ms, self.timeouts);
-                if host.phase.is_arriving() && matches!(phase, Phase::Joined { .. }) {
+                let (phase, failed) = host.phase.next(status, node, now_ms, self.join_timeout_ms);
+                if host.phase.is_arriving() && phase == Phase::Joined {
                     self.printer.note(&format!("{} has joined", host.name));
                     *failures = Failures::default();
                 }
@@ -240,13 +260,16 @@ fn job_message(job: &Job) -> v1::PoolJob {
     }
 }
 
-fn node_status(report: Option<&v1::ReportPoolResponse>, job: &str, host: &str) -> NodeStatus {
+fn node_status(report: Option<&v1::ReportPoolResponse>, job: &Job, host: &Host) -> NodeStatus {
     let Some(report) = report else { return NodeStatus::NoCoordinator };
-    match report.hosts.iter().find(|it| it.name == host) {
+    let node_of = |host: &Host| report.hosts.iter().find(|it| it.name == host.name);
+    let has_work = job.hosts.iter().filter_map(node_of).any(|node| node.is_busy);
+    let is_unneeded = report.unneeded.contains(&job.name);
+    match node_of(host) {
         Some(node) if node.has_left => NodeStatus::Left,
-        Some(node) if node.is_busy => NodeStatus::Busy,
-        Some(_) => NodeStatus::Idle,
-        None if report.unneeded.iter().any(|it| it == job) => NodeStatus::Unneeded,
+        Some(_) if has_work || is_unneeded => NodeStatus::Present,
+        Some(_) => NodeStatus::Unused,
+        None if is_unneeded => NodeStatus::Unneeded,
         None => NodeStatus::Awaited,
     }
 }

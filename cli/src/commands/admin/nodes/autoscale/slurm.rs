@@ -12,7 +12,7 @@ use runyard_support::wall_ms;
 use tokio::process::Command;
 
 use super::phase::HostStatus;
-use super::record::{Job, PoolFolder};
+use super::record::{Allocation, Job, PoolFolder, PoolRecord};
 use crate::commands::host::full_binary;
 
 const JOB_SCRIPT: &str = include_str!("job.sh");
@@ -34,57 +34,28 @@ pub(super) struct Slurm {
     sbatch: (String, Vec<String>),
     binary: PathBuf,
     agent_flags: Vec<String>,
-    pub(super) lifetime_ms: Option<u64>,
-    /// The tasks and the `[TYPE:]COUNT` of GPUs that the flags request for a whole job.
-    tasks: usize,
-    gpus: Option<String>,
+    pub(super) allocation: Allocation,
     listed_at: Option<Instant>,
 }
 
 impl Slurm {
-    /// Submits a held job and cancels it. That checks the flags, and shows what Slurm makes of them.
-    pub(super) async fn probe(
+    pub(super) async fn new(
+        record: &mut PoolRecord,
         pool: &str,
         sbatch: &[String],
         agent_flags: Vec<String>,
     ) -> Result<Self> {
         let binary = full_binary()
             .map_err(|error| error.with_message("Slurm jobs need the full runyard binary"))?;
-        let usage =
-            || CliError::usage("after `--`, give only `sbatch` and its flags, and no script");
-        let (program, flags) = sbatch.split_first().ok_or_else(usage)?;
-
-        let name = format!("runyard-{pool}-probe");
-        // An earlier start may have been killed here.
-        let _ = cancel(&name).await;
-        let mut submit = command(program);
-        submit.args(["--parsable", "--hold"]).args(flags).arg(format!("--job-name={name}"));
-        submit.args(["--nodes=1", "--output=/dev/null", "--wrap=true"]);
-        let id = job_id(&output_of(submit).await?)?;
-
-        let mut show = command("squeue");
-        show.args(["--noheader", "--all"]).arg(format!("--jobs={id}"));
-        show.arg("--Format=Name:80,TimeLimit:40,NumTasks:20,tres-per-job:200");
-        let shown = output_of(show).await;
-        let mut remove = command("scancel");
-        remove.arg(&id);
-        output_of(remove).await?;
-
-        let shown = shown?;
-        let mut fields = shown.split_whitespace().skip_while(|field| *field != name);
-        fields.next().ok_or_else(usage)?;
-        let limit_ms = fields.next().and_then(parse_time_limit);
-        let tasks = fields.next().and_then(|count| count.parse().ok()).unwrap_or(1);
-        let gpus = fields.next().and_then(parse_gpus);
-        Ok(Self {
-            sbatch: (program.clone(), flags.to_vec()),
-            binary,
-            agent_flags,
-            lifetime_ms: limit_ms.map(|ms| ms.saturating_sub(END_MARGIN_MS)),
-            tasks,
-            gpus,
-            listed_at: None,
-        })
+        let (program, flags) = sbatch.split_first().ok_or_else(invalid_sbatch)?;
+        // After a restart, the pool's jobs may be all that the site lets the user submit.
+        let allocation = match record.allocation.take() {
+            Some(known) => known,
+            None => probe(pool, program, flags).await?,
+        };
+        record.allocation = Some(allocation.clone());
+        let sbatch = (program.clone(), flags.to_vec());
+        Ok(Self { sbatch, binary, agent_flags, allocation, listed_at: None })
     }
 
     pub(super) async fn submit(
@@ -103,7 +74,8 @@ impl Slurm {
         // Of two equal flags, the later one counts. A requeued job would present a used token.
         let (program, flags) = &self.sbatch;
         let mut submit = command(program);
-        submit.args(flags).args(size_flags(joins.len(), self.tasks, self.gpus.as_deref()));
+        let Allocation { tasks, gpus, .. } = &self.allocation;
+        submit.args(flags).args(size_flags(joins.len(), *tasks, gpus.as_deref()));
         submit.args(["--parsable", "--no-requeue", "--signal=B:TERM@120", "--open-mode=append"]);
         submit.arg(format!("--job-name={}", slurm_name(job))).arg("--chdir").arg(&dir);
         submit.args(["--output=output", "--error=output"]);
@@ -158,6 +130,37 @@ impl Slurm {
         }
         statuses
     }
+}
+
+/// Submits a held job and cancels it. That checks the flags, and shows what Slurm makes of them.
+async fn probe(pool: &str, program: &str, flags: &[String]) -> Result<Allocation> {
+    let name = format!("runyard-{pool}-probe");
+    // An earlier start may have been killed here.
+    let _ = cancel(&name).await;
+    let mut submit = command(program);
+    submit.args(["--parsable", "--hold"]).args(flags).arg(format!("--job-name={name}"));
+    submit.args(["--nodes=1", "--output=/dev/null", "--wrap=true"]);
+    let id = job_id(&output_of(submit).await?)?;
+
+    let mut show = command("squeue");
+    show.args(["--noheader", "--all"]).arg(format!("--jobs={id}"));
+    show.arg("--Format=Name:80,TimeLimit:40,NumTasks:20,tres-per-job:200");
+    let shown = output_of(show).await;
+    let mut remove = command("scancel");
+    remove.arg(&id);
+    output_of(remove).await?;
+
+    let shown = shown?;
+    let mut fields = shown.split_whitespace().skip_while(|field| *field != name);
+    fields.next().ok_or_else(invalid_sbatch)?;
+    let limit_ms = fields.next().and_then(parse_time_limit);
+    let tasks = fields.next().and_then(|count| count.parse().ok()).unwrap_or(1);
+    let gpus = fields.next().and_then(parse_gpus);
+    Ok(Allocation { lifetime_ms: limit_ms.map(|ms| ms.saturating_sub(END_MARGIN_MS)), tasks, gpus })
+}
+
+fn invalid_sbatch() -> CliError {
+    CliError::usage("after `--`, give only `sbatch` and its flags, and no script")
 }
 
 fn slurm_name(job: &Job) -> String {
