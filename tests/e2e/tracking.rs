@@ -5,6 +5,7 @@ mod conformance;
 mod durability;
 mod frameworks;
 mod mlflow;
+mod mlflow_import;
 mod mlflow_pipelines;
 mod tensorboard;
 
