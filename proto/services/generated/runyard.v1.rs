@@ -4514,10 +4514,10 @@ pub struct CancelMaintenanceRequest {
 pub struct CancelMaintenanceResponse {}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CreateTokenRequest {
-    /// user, agent or peer
+    /// user, agent, peer or pool
     #[prost(string, tag = "1")]
     pub kind: ::prost::alloc::string::String,
-    /// the owner of a user token; a free-form note for other kinds
+    /// the owner of a user token, or a pool's name; a free-form note for other kinds
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
     #[prost(uint64, tag = "3")]
@@ -4864,6 +4864,9 @@ pub struct QueueResponse {
     pub projects: ::prost::alloc::vec::Vec<FairShare>,
     #[prost(message, repeated, tag = "6")]
     pub users: ::prost::alloc::vec::Vec<FairShare>,
+    /// a sentence for each job that a pool has requested, and for each failing pool
+    #[prost(string, repeated, tag = "7")]
+    pub pool_notes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// One task, or several of one stage that have the same status.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5550,6 +5553,103 @@ pub struct TransferLeaderRequest {
     /// the new leader; any eligible coordinator if empty
     #[prost(string, tag = "2")]
     pub to: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PoolToken {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub secret: ::prost::alloc::string::String,
+}
+/// Hosts that were requested together, such as one Slurm job.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PoolJob {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// those that have not stopped
+    #[prost(string, repeated, tag = "2")]
+    pub hosts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// for users, with the provider's ID and reason
+    #[prost(string, tag = "3")]
+    pub description: ::prost::alloc::string::String,
+    /// a host has yet to join or to get work, and none has failed
+    #[prost(bool, tag = "4")]
+    pub is_arriving: bool,
+    /// it was started with other settings, so its nodes may differ
+    #[prost(bool, tag = "5")]
+    pub is_outdated: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReportPoolRequest {
+    #[prost(message, optional, tag = "1")]
+    pub token: ::core::option::Option<PoolToken>,
+    #[prost(uint32, tag = "2")]
+    pub max_nodes: u32,
+    /// oldest first
+    #[prost(message, repeated, tag = "3")]
+    pub jobs: ::prost::alloc::vec::Vec<PoolJob>,
+    /// from an earlier response; empty until a node has joined
+    #[prost(string, tag = "4")]
+    pub shape: ::prost::alloc::string::String,
+    /// from a node's start to its end time, if the provider says so
+    #[prost(uint64, optional, tag = "5")]
+    pub lifetime_ms: ::core::option::Option<u64>,
+    /// why the last job failed, until another one joins
+    #[prost(string, tag = "6")]
+    pub problem: ::prost::alloc::string::String,
+}
+/// A host whose agent has connected.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PoolHost {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// it has workers or uploads
+    #[prost(bool, tag = "2")]
+    pub is_busy: bool,
+    /// its agent has left, or its node is lost
+    #[prost(bool, tag = "3")]
+    pub has_left: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReportPoolResponse {
+    /// the number of nodes of each job to start
+    #[prost(uint32, repeated, tag = "1")]
+    pub start: ::prost::alloc::vec::Vec<u32>,
+    /// the arriving jobs that no waiting work could use
+    #[prost(string, repeated, tag = "2")]
+    pub unneeded: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "3")]
+    pub hosts: ::prost::alloc::vec::Vec<PoolHost>,
+    /// an opaque description of the pool's nodes, for the next request
+    #[prost(string, tag = "4")]
+    pub shape: ::prost::alloc::string::String,
+    /// the cluster's CAs
+    #[prost(bytes = "bytes", repeated, tag = "5")]
+    pub authorities_der: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// of the coordinators
+    #[prost(string, repeated, tag = "6")]
+    pub addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// the name in the token
+    #[prost(string, tag = "7")]
+    pub pool: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChangePoolRequest {
+    #[prost(message, optional, tag = "1")]
+    pub token: ::core::option::Option<PoolToken>,
+    #[prost(string, repeated, tag = "2")]
+    pub enrol: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "3")]
+    pub remove: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChangePoolResponse {
+    /// one for each host of `enrol`
+    #[prost(string, repeated, tag = "1")]
+    pub join_tokens: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// the hosts of `remove` that now have neither a node nor a valid token
+    #[prost(string, repeated, tag = "2")]
+    pub removed: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Generated client implementations.
 pub mod fleet_client {
@@ -6267,6 +6367,57 @@ pub mod fleet_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("runyard.v1.Fleet", "RemoveNode"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Records the jobs of a pool, and returns which ones the waiting work needs. A pool is the nodes
+        /// that one `runyard nodes autoscale` starts.
+        pub async fn report_pool(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReportPoolRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReportPoolResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::SmallBuffers::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/runyard.v1.Fleet/ReportPool",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("runyard.v1.Fleet", "ReportPool"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Creates join tokens for a pool's new hosts, and removes the hosts that have stopped.
+        pub async fn change_pool(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ChangePoolRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ChangePoolResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::SmallBuffers::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/runyard.v1.Fleet/ChangePool",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("runyard.v1.Fleet", "ChangePool"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Stops an orphaned worker, which runs on a node but is unknown to the cluster.
@@ -7062,6 +7213,23 @@ pub mod fleet_server {
             request: tonic::Request<super::RemoveNodeRequest>,
         ) -> std::result::Result<
             tonic::Response<super::RemoveNodeResponse>,
+            tonic::Status,
+        >;
+        /// Records the jobs of a pool, and returns which ones the waiting work needs. A pool is the nodes
+        /// that one `runyard nodes autoscale` starts.
+        async fn report_pool(
+            &self,
+            request: tonic::Request<super::ReportPoolRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReportPoolResponse>,
+            tonic::Status,
+        >;
+        /// Creates join tokens for a pool's new hosts, and removes the hosts that have stopped.
+        async fn change_pool(
+            &self,
+            request: tonic::Request<super::ChangePoolRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ChangePoolResponse>,
             tonic::Status,
         >;
         /// Stops an orphaned worker, which runs on a node but is unknown to the cluster.
@@ -8483,6 +8651,92 @@ pub mod fleet_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RemoveNodeSvc(inner);
+                        let codec = crate::codec::SmallBuffers::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/runyard.v1.Fleet/ReportPool" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReportPoolSvc<T: Fleet>(pub Arc<T>);
+                    impl<T: Fleet> tonic::server::UnaryService<super::ReportPoolRequest>
+                    for ReportPoolSvc<T> {
+                        type Response = super::ReportPoolResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReportPoolRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Fleet>::report_pool(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReportPoolSvc(inner);
+                        let codec = crate::codec::SmallBuffers::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = crate::unary::serve(&mut grpc, method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/runyard.v1.Fleet/ChangePool" => {
+                    #[allow(non_camel_case_types)]
+                    struct ChangePoolSvc<T: Fleet>(pub Arc<T>);
+                    impl<T: Fleet> tonic::server::UnaryService<super::ChangePoolRequest>
+                    for ChangePoolSvc<T> {
+                        type Response = super::ChangePoolResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ChangePoolRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Fleet>::change_pool(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ChangePoolSvc(inner);
                         let codec = crate::codec::SmallBuffers::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
