@@ -6,6 +6,9 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures::stream::{self, StreamExt as _};
+use runyard_blobs::BlobStore;
 use runyard_blobs::manifest_chain::segments_from;
 use runyard_blobs::segment::{Segment, SegmentRecord};
 use runyard_leader::soft_state::SessionSender;
@@ -14,7 +17,7 @@ use runyard_proto::v1::LogRecord;
 use runyard_requests::grpc_status;
 use runyard_state::entity::{Liveness, SealProgress};
 use runyard_transport::task::blocking;
-use runyard_types::WorkerKey;
+use runyard_types::{Digest, WorkerKey};
 use tokio::sync::mpsc;
 use tonic::Status;
 
@@ -30,6 +33,13 @@ pub struct LogReadPlan {
     pub follow: bool,
 }
 
+/// A log that is complete, and short enough to be read into memory with others.
+#[derive(Debug)]
+pub struct ShortLog {
+    plan: LogReadPlan,
+    manifest: Option<Digest>,
+}
+
 /// The channel that delivers log records to the reader.
 pub type LogSink = mpsc::Sender<Result<LogRecord, Status>>;
 
@@ -40,6 +50,11 @@ pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 const IDLE_TIMEOUT: Duration = Duration::from_millis(if cfg!(test) { 20 } else { 2_000 });
 /// Number of idle timeouts after which a tail request that the agent has not claimed is sent again.
 const IDLE_TIMEOUTS_BEFORE_RESEND: u32 = 15;
+
+/// Short logs are read in groups, several at once. That takes at most 4 MiB for a request.
+const SHORT_LOG_BYTES_MAX: u64 = 64 << 10;
+const SHORT_LOGS_PER_GROUP: usize = 16;
+const CONCURRENT_GROUPS: usize = 4;
 
 /// A reader's position in one log.
 pub(super) struct LogReadCursor<'a> {
@@ -59,12 +74,7 @@ pub async fn follow_worker_log(
     plan: &LogReadPlan,
     sink: &LogSink,
 ) -> Result<bool, Status> {
-    let mut cursor = LogReadCursor {
-        log_name: plan.worker.to_string(),
-        since_ms: plan.since_ms,
-        offset: plan.from_offset,
-        sink,
-    };
+    let mut cursor = LogReadCursor::new(plan, sink);
     let mut changes = ctx.replicated.watch();
     loop {
         changes.mark_unchanged();
@@ -84,13 +94,7 @@ pub async fn follow_worker_log(
             return Ok(false);
         }
         if sealed.complete {
-            let end = LogRecord {
-                worker: cursor.log_name,
-                offset: cursor.offset,
-                end: true,
-                ..Default::default()
-            };
-            return Ok(sink.send(Ok(end)).await.is_ok());
+            return Ok(cursor.send_end().await);
         }
 
         // After a failover, resume following as soon as the agent reconnects.
@@ -134,6 +138,61 @@ pub async fn follow_worker_log(
     }
 }
 
+/// Sends what [`follow_worker_log`] would send for each of `logs` in turn, but reads ahead.
+///
+/// Returns `false` if the reader has disconnected.
+pub async fn send_short_logs(
+    ctx: &LogReaderContext,
+    logs: Vec<ShortLog>,
+    sink: &LogSink,
+) -> Result<bool, Status> {
+    let mut logs = logs.into_iter().peekable();
+    let mut reads = Vec::new();
+    while logs.peek().is_some() {
+        let group: Vec<ShortLog> = logs.by_ref().take(SHORT_LOGS_PER_GROUP).collect();
+        let store = ctx.store.clone();
+        let read = move || group.into_iter().map(|log| (log.read(&store), log)).collect::<Vec<_>>();
+        // The block keeps the read from starting before its turn.
+        reads.push(async move {
+            blocking(read).await.map_err(grpc_status::task_failed("read a log segment"))
+        });
+    }
+
+    let mut groups = stream::iter(reads).buffered(CONCURRENT_GROUPS);
+    while let Some(group) = groups.next().await {
+        for (segments, log) in group? {
+            let mut cursor = LogReadCursor::new(&log.plan, sink);
+            for bytes in segments? {
+                if !cursor.send_segment(bytes).await? {
+                    return Ok(false);
+                }
+            }
+            if !cursor.send_end().await {
+                return Ok(false);
+            }
+        }
+    }
+    Ok(true)
+}
+
+impl ShortLog {
+    /// Returns `None` if the log is incomplete or long.
+    pub fn new(plan: LogReadPlan, sealed: &SealProgress) -> Option<Self> {
+        let is_short = sealed.complete && sealed.sealed_to <= SHORT_LOG_BYTES_MAX;
+        let manifest = if plan.from_offset < sealed.sealed_to { sealed.manifest } else { None };
+        is_short.then_some(Self { plan, manifest })
+    }
+
+    /// Returns the encoded segments from the plan's offset on.
+    fn read(&self, store: &BlobStore) -> Result<Vec<Bytes>, Status> {
+        let project = &self.plan.worker.attempt.task.project;
+        let segments = segments_from(store, project, self.manifest, self.plan.from_offset)
+            .map_err(grpc_status::manifest_chain_status)?;
+        let blobs = segments.iter().map(|segment| store.get_blob(project, &segment.digest));
+        blobs.collect::<Result<Vec<_>, _>>().map_err(grpc_status::store_status)
+    }
+}
+
 /// Returns the log's current sealed offset. Earlier data may already be gone from the agent's
 /// spool.
 fn sealed_to(ctx: &LogReaderContext, plan: &LogReadPlan) -> u64 {
@@ -164,13 +223,8 @@ async fn read_sealed(
             .await
             .map_err(grpc_status::task_failed("read a log segment"))?
             .map_err(grpc_status::store_status)?;
-
-        let segment = Segment::open(bytes).map_err(|error| Status::data_loss(error.to_string()))?;
-        for record in segment.records_from(cursor.offset) {
-            let record = record.map_err(|error| Status::data_loss(error.to_string()))?;
-            if !cursor.send(record).await {
-                return Ok(false);
-            }
+        if !cursor.send_segment(bytes).await? {
+            return Ok(false);
         }
     }
     Ok(true)
@@ -231,7 +285,31 @@ pub(super) async fn read_live(
     }
 }
 
-impl LogReadCursor<'_> {
+impl<'a> LogReadCursor<'a> {
+    fn new(plan: &LogReadPlan, sink: &'a LogSink) -> Self {
+        let log_name = plan.worker.to_string();
+        Self { log_name, since_ms: plan.since_ms, offset: plan.from_offset, sink }
+    }
+
+    /// Sends an encoded segment's records from the cursor on. Returns `false` if the reader has
+    /// disconnected.
+    async fn send_segment(&mut self, bytes: Bytes) -> Result<bool, Status> {
+        let segment = Segment::open(bytes).map_err(|error| Status::data_loss(error.to_string()))?;
+        for record in segment.records_from(self.offset) {
+            let record = record.map_err(|error| Status::data_loss(error.to_string()))?;
+            if !self.send(record).await {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Marks the log as complete. Returns `false` if the reader has disconnected.
+    async fn send_end(self) -> bool {
+        let Self { log_name: worker, offset, sink, .. } = self;
+        sink.send(Ok(LogRecord { worker, offset, end: true, ..Default::default() })).await.is_ok()
+    }
+
     /// Sends the part of `record` at or after the cursor, and advances the cursor to the record's
     /// end. Returns `false` if the reader has disconnected.
     async fn send(&mut self, mut record: SegmentRecord) -> bool {

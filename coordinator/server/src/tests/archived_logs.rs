@@ -1,4 +1,4 @@
-//! Tests that the logs service reads the attempts of an archived replica.
+//! Tests that the logs service reads sealed logs, also those of an archived replica.
 
 use std::collections::BTreeSet;
 
@@ -88,4 +88,40 @@ async fn logs_of_archived_replica_attempts_remain_readable() {
         let data = records.into_iter().flat_map(|record| record.expect("read").data);
         assert_eq!(String::from_utf8_lossy(&data.collect::<Vec<u8>>()), wanted, "{target}");
     }
+}
+
+#[tokio::test]
+async fn short_and_long_logs_arrive_in_start_order() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let store = BlobStore::open(dir.path().join("blobs")).expect("a store");
+    let mut env = StateFixture::new();
+    env.node("n1", &[]);
+    let stages: String = (10..50).map(|number| format!("  s{number}: {{ run: x }}\n")).collect();
+    env.submit(&format!("version: 3\nname: p\nstages:\n{stages}"));
+    let mut wanted = String::new();
+    for number in 10..50 {
+        let task = format!("p-1/s{number}");
+        env.pass(1);
+        env.queue(&task, Vec::new());
+        let attempt = env.place(&task, &["n1"]);
+        let text = format!("{number}\n").repeat(if number == 30 { 22_000 } else { 1 });
+        wanted.push_str(&format!("{text}end of {task}.1:0\n"));
+        seal(&mut env, &store, &attempt, text.leak());
+        env.finish(attempt, Outcome::Succeeded, 0, Default::default());
+    }
+
+    drop(store);
+    let stage = TestServer::start_with_state(env.state, dir).await;
+    let runs = RunsService::new(stage.ctx.clone());
+    let request = LogsRequest { target: "p-1".to_owned(), ..LogsRequest::default() };
+    let mut records = runs.logs(stage.request(request)).await.expect("a run").into_inner();
+    let mut printed = String::new();
+    while let Some(record) = records.next().await {
+        let record = record.expect("read");
+        printed.push_str(&String::from_utf8_lossy(&record.data));
+        if record.end {
+            printed.push_str(&format!("end of {}\n", record.worker));
+        }
+    }
+    assert_eq!(printed, wanted);
 }

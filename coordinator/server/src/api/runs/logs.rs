@@ -6,9 +6,10 @@ mod queue;
 
 use std::time::Duration;
 
+use futures::future::Either;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use runyard_agents::logs::agent_log::follow_agent_log;
-use runyard_agents::logs::reader::{LogReadPlan, follow_worker_log};
+use runyard_agents::logs::reader::{LogReadPlan, ShortLog, follow_worker_log, send_short_logs};
 use runyard_blobs::manifest_chain::newest_first;
 use runyard_leader::sweep::{TrialStatus, TrialSummary};
 use runyard_proto::v1::{LogRecord, LogsRequest};
@@ -83,11 +84,18 @@ async fn send_worker_logs(
         if scanned_at.is_none() {
             queue.scan(&view.state, &target, request);
         }
+        if !is_reading_serial_log {
+            let logs = queue.take_short(&view.state, request);
+            if !logs.is_empty() {
+                is_reading_serial_log = true;
+                active_reads.push(Either::Left(send_serial_logs(ctx, logs, sender)));
+            }
+        }
         while active_reads.len() < CONCURRENT_LOGS_MAX
             && let Some(log) = queue.take(&view.state, request, !is_reading_serial_log)
         {
             is_reading_serial_log |= log.is_serial;
-            active_reads.push(send_worker_log(ctx, request, log, sender));
+            active_reads.push(Either::Right(send_worker_log(ctx, request, log, sender)));
         }
         drop(view);
 
@@ -147,6 +155,16 @@ async fn send_worker_log(
     let plan =
         LogReadPlan { worker, from_offset: from, since_ms: request.since_ms, follow: follows };
     Ok((follow_worker_log(&ctx.log_reader_context(), &plan, sender).await?, is_serial))
+}
+
+/// Sends several workers' short logs as one serial read. Returns the same as [`send_worker_log`].
+async fn send_serial_logs(
+    ctx: &ServerContext,
+    logs: Vec<ShortLog>,
+    sender: &mpsc::Sender<Result<LogRecord, Status>>,
+) -> Result<(bool, bool), Status> {
+    let is_serial = true;
+    Ok((send_short_logs(&ctx.log_reader_context(), logs, sender).await?, is_serial))
 }
 
 fn check_retained(state: &State, worker: &WorkerKey) -> Result<(), Status> {

@@ -5,6 +5,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
+use runyard_agents::logs::reader::{LogReadPlan, ShortLog};
 use runyard_proto::v1::LogsRequest;
 use runyard_requests::names::ResolvedTarget;
 use runyard_state::State;
@@ -20,6 +21,9 @@ const SCAN_INTERVAL_PER_UNFINISHED_TASK: Duration = Duration::from_micros(250);
 /// running worker, which is wasted on one that ends within milliseconds.
 const PREFETCH_DELAY_PER_WORKER: Duration = Duration::from_millis(4);
 const PREFETCH_DELAY_MAX: Duration = Duration::from_millis(150);
+/// Number of short logs that are taken from one view of the state. Each change of the state makes the
+/// next view of an archived run cost as much as the run is large.
+const SHORT_LOGS_MAX: usize = 512;
 
 /// A log that is ready to be read.
 #[derive(Debug)]
@@ -108,6 +112,29 @@ impl LogQueue {
                 && !(self.is_run_target && is_serving && worker.attempt.task.run().is_none());
             return Some(QueuedLog { worker, follows, is_serial });
         }
+    }
+
+    /// Takes the next serial logs, for as long as they are short and retained.
+    pub(super) fn take_short(&mut self, state: &State, request: &LogsRequest) -> Vec<ShortLog> {
+        // The client of a tail takes a pause in the stream for the end of the backlog.
+        if request.tail_lines > 0 {
+            return Vec::new();
+        }
+
+        let short_log = |key: &WorkerKey| {
+            check_retained(state, key).ok()?;
+            let (_, worker) = state.worker(key)?;
+            let plan = LogReadPlan {
+                worker: key.clone(),
+                from_offset: request.from_offset,
+                since_ms: request.since_ms,
+                follow: false,
+            };
+            ShortLog::new(plan, &worker.log)
+        };
+        let logs: Vec<_> = self.serial.iter().take(SHORT_LOGS_MAX).map_while(short_log).collect();
+        self.serial.drain(..logs.len());
+        logs
     }
 
     /// Returns whether the request follows tasks that were unfinished at the last scan.
