@@ -126,9 +126,7 @@ impl Client {
         progress: &Progress,
     ) -> Result<()> {
         let root = parse_root_digest(root)?;
-        let name = destination.file_name().unwrap_or_default().to_string_lossy();
-        let partial_dir =
-            destination.with_file_name(format!(".{name}.{}.part", std::process::id()));
+        let partial_dir = partial_dir_for(destination);
 
         let bar = progress.byte_bar("downloading");
         let downloader = Downloader::new(self.remote_store()?).with_progress(bar_updater(&bar));
@@ -148,6 +146,43 @@ impl Client {
             let _ = fs_err::remove_dir_all(&partial_dir);
         }
         result
+    }
+
+    /// Tries to download several small trees at once, each into its destination as [`Self::fetch_tree`]
+    /// does. Returns how many of the first ones are in place. The caller must fetch the others singly,
+    /// which also tells which tree has failed, and why.
+    pub async fn try_fetch_small_trees(
+        &self,
+        trees: &[(&str, &Path)],
+        replace: bool,
+        progress: &Progress,
+    ) -> Result<usize> {
+        let [(_, first), _, ..] = trees else { return Ok(0) };
+        let roots: Vec<Digest> =
+            trees.iter().map(|(root, _)| parse_root_digest(root)).collect::<Result<_>>()?;
+        let partial_dir = partial_dir_for(first);
+
+        let bar = progress.byte_bar("downloading");
+        let downloader = Downloader::new(self.remote_store()?).with_progress(bar_updater(&bar));
+        let fetched = downloader.fetch_numbered(&roots, &partial_dir).await;
+        bar.finish();
+
+        let mut placed = 0_usize;
+        if let Err(error) = fetched {
+            tracing::info!(%error, "failed to download trees together");
+        } else {
+            for (_, destination) in trees {
+                // This also fails for a destination on another disk than the first.
+                let from = partial_dir.join(placed.to_string());
+                if move_download_into_place(&from, destination, replace).is_err() {
+                    break;
+                }
+                placed += 1;
+            }
+        }
+        // It may not exist.
+        let _ = fs_err::remove_dir_all(&partial_dir);
+        Ok(placed)
     }
 
     /// Reads a tree into memory, as pairs of path and contents. `description` names it in errors.
@@ -278,6 +313,11 @@ fn tracked_symlink_reason(folder: &Path, path: &str) -> Option<&'static str> {
             _ => Some("`git ls-files` could not determine whether the symlink is tracked by git"),
         }
     })
+}
+
+fn partial_dir_for(destination: &Path) -> PathBuf {
+    let name = destination.file_name().unwrap_or_default().to_string_lossy();
+    destination.with_file_name(format!(".{name}.{}.part", std::process::id()))
 }
 
 fn move_download_into_place(partial_dir: &Path, destination: &Path, replace: bool) -> Result<()> {

@@ -10,6 +10,7 @@ mod wait;
 pub(crate) use kept_list::describe_kept_files;
 pub(crate) use wait::{for_kept_files, suggest_partial_outputs};
 
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -33,8 +34,12 @@ use self::kept_list::KeptList;
 const DEFAULT_DIR: &str = "artifacts";
 /// How long `ls` waits for the files of attempts that have just ended.
 const LIST_WAIT: Duration = Duration::from_secs(10);
-/// A small output costs mostly round trips, so several are downloaded at once.
+/// The number of batches that are downloaded at once.
 const CONCURRENT_DOWNLOADS: usize = 8;
+/// A small output costs mostly round trips, so consecutive ones share their requests, up to these totals.
+const BATCH_OUTPUTS_MAX: usize = 128;
+const BATCH_FILES_MAX: u64 = 1_024;
+const BATCH_BYTES_MAX: u64 = 4 << 20;
 
 /// Arguments of `runyard artifacts`.
 #[derive(Debug, clap::Args)]
@@ -201,13 +206,11 @@ async fn download(
     let progress = Progress::new(&env.printer);
     // After a failure, the started downloads must still end, or their partial folders would stay.
     let failure = OnceLock::new();
-    let fetch = |index: usize| {
-        let (root, destination) = (&items[index].output.root, &destinations[index]);
-        let progress = &progress;
-        async move { (index, client.fetch_tree(root, destination, force, progress).await) }
-    };
-    let indexes = (0..items.len()).take_while(|_| failure.get().is_none());
-    let mut downloads = stream::iter(indexes).map(fetch).buffered(CONCURRENT_DOWNLOADS);
+    let fetch =
+        |batch: Range<usize>| fetch_batch(client, items, &destinations, batch, force, &progress);
+    let batches = batches(items).into_iter().take_while(|_| failure.get().is_none());
+    let mut downloads =
+        stream::iter(batches).map(fetch).buffered(CONCURRENT_DOWNLOADS).flat_map(stream::iter);
     while let Some((index, result)) = downloads.next().await {
         if let Err(error) = result {
             failure.get_or_init(|| error);
@@ -242,6 +245,60 @@ async fn download(
         return Err(error);
     }
     env.printer.show_if_structured(&json!({ "index": 0, "items": fetched }))
+}
+
+/// Splits `items` into the ranges that are downloaded together. A large output is alone in its range.
+fn batches(items: &[ArtifactEntry]) -> Vec<Range<usize>> {
+    let mut batches: Vec<Range<usize>> = Vec::new();
+    let (mut total_files, mut total_bytes) = (0_u64, 0_u64);
+    for (index, item) in items.iter().enumerate() {
+        let (files, bytes) = match &item.kept {
+            Some(kept) => (kept.files, kept.bytes),
+            None => (item.output.files, item.output.bytes),
+        };
+        total_files = total_files.saturating_add(files);
+        total_bytes = total_bytes.saturating_add(bytes);
+        let fits = total_files <= BATCH_FILES_MAX && total_bytes <= BATCH_BYTES_MAX;
+        match batches.last_mut() {
+            Some(batch) if fits && batch.end - batch.start < BATCH_OUTPUTS_MAX => batch.end += 1,
+            _ => {
+                batches.push(index..index + 1);
+                (total_files, total_bytes) = (files, bytes);
+            }
+        }
+    }
+    batches
+}
+
+/// Downloads the items in `batch`. Returns the index and result of each, up to the first failure.
+async fn fetch_batch(
+    client: &Client,
+    items: &[ArtifactEntry],
+    destinations: &[PathBuf],
+    batch: Range<usize>,
+    force: bool,
+    progress: &Progress,
+) -> Vec<(usize, Result<()>)> {
+    let trees: Vec<(&str, &Path)> = (batch.start..batch.end)
+        .map(|index| (items[index].output.root.as_str(), destinations[index].as_path()))
+        .collect();
+    let first_missing = match client.try_fetch_small_trees(&trees, force, progress).await {
+        Ok(placed) => batch.start + placed,
+        Err(error) => return vec![(batch.start, Err(error))],
+    };
+
+    let mut results: Vec<(usize, Result<()>)> =
+        (batch.start..first_missing).map(|index| (index, Ok(()))).collect();
+    for index in first_missing..batch.end {
+        let (root, destination) = trees[index - batch.start];
+        let result = client.fetch_tree(root, destination, force, progress).await;
+        let has_failed = result.is_err();
+        results.push((index, result));
+        if has_failed {
+            break;
+        }
+    }
+    results
 }
 
 async fn download_code(
@@ -522,6 +579,14 @@ mod tests {
         ] {
             assert_eq!(split_output(text), (name, output), "{text}");
         }
+    }
+
+    #[test]
+    fn small_outputs_are_batched_in_order_and_a_large_one_is_alone() {
+        let mut items: Vec<_> = (0..300).map(|_| item("d-1/sum", "", "out")).collect();
+        items[2].output.bytes = BATCH_BYTES_MAX + 1;
+        items[200].kept = Some(v1::KeptFiles { files: BATCH_FILES_MAX + 1, ..Default::default() });
+        assert_eq!(batches(&items), [0..2, 2..3, 3..131, 131..200, 200..201, 201..300]);
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 mod batches;
 mod listing;
+mod small_trees;
 
 pub(super) use batches::batches;
 

@@ -40,9 +40,13 @@ async fn download(served: &Served, root: Digest) -> Vec<String> {
     let to = work(served, &[], &[]);
     let downloader = Downloader::new(served.remote.clone()).with_cache(cache);
     downloader.fetch(root, &to).await.expect("fetches");
-    let (mut found, mut todo) = (Vec::new(), vec![to.clone()]);
+    describe(&to)
+}
+
+fn describe(to: &Path) -> Vec<String> {
+    let (mut found, mut todo) = (Vec::new(), vec![to.to_owned()]);
     while let Some(at) = todo.pop() {
-        let name = at.strip_prefix(&to).expect("is below").display();
+        let name = at.strip_prefix(to).expect("is below").display();
         if let Ok(text) = fs_err::read_link(&at) {
             found.push(format!("{name} -> {}", text.display()));
         } else if let Ok(text) = fs_err::read_to_string(&at) {
@@ -85,6 +89,23 @@ async fn inner_links_are_kept_as_relative_links_to_their_final_targets() {
     assert_eq!(alias.expect("publishes"), root);
     let file = publish(&served, (&dir, "out/chain"), LinkPolicy::Keep, &[]).await;
     assert_eq!(download(&served, file.expect("publishes")).await, ["chain: out/blobs/aa"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn trees_downloaded_together_equal_those_downloaded_alone() {
+    let served = serve().await;
+    let dir = work(&served, &["deep/a/b/c", "deep/d", "flat/e"], &[("deep/a/link", "../d")]);
+    let mut roots = Vec::new();
+    for output in ["deep", "flat", "deep", "flat/e"] {
+        let published = publish(&served, (&dir, output), LinkPolicy::Keep, &[]).await;
+        roots.push(published.expect("publishes"));
+    }
+
+    let to = served.dir.path().join("together");
+    Downloader::new(served.remote.clone()).fetch_numbered(&roots, &to).await.expect("fetches");
+    for (number, root) in roots.into_iter().enumerate() {
+        assert_eq!(describe(&to.join(number.to_string())), download(&served, root).await);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -29,8 +29,7 @@ impl Downloader {
 
     /// Fetches the directories of the tree at `root`.
     pub async fn listing(&self, root: Digest) -> Result<TreeListing, TransferError> {
-        let entries = self.limits.entries.min(TreeLimits::default().entries);
-        let mut walk = TreeWalk::new(root, TreeLimits { entries, ..self.limits });
+        let mut walk = self.start_walk(root);
         loop {
             let needed_ids = walk.needed_chunks();
             if needed_ids.is_empty() {
@@ -38,6 +37,11 @@ impl Downloader {
             }
             walk.supply_chunks(&self.fetch_nodes(needed_ids).await?)?;
         }
+    }
+
+    pub(super) fn start_walk(&self, root: Digest) -> TreeWalk {
+        let entries = self.limits.entries.min(TreeLimits::default().entries);
+        TreeWalk::new(root, TreeLimits { entries, ..self.limits })
     }
 
     /// Fetches the directories and all chunk lists of the tree at `root`.
