@@ -59,12 +59,39 @@ impl TaskSpawner {
         let work = self.tracker.track_future(async move {
             // Cancel-safe: the next agent process redoes any work interrupted by the stop.
             tokio::select! {
-                () = work => {}
+                // A preparation would take the stop for its task's cancellation, and report that.
+                biased;
                 () = stop.cancelled() => {}
+                () = work => {}
             }
         });
 
         let _runtime = runtime.enter();
         drop(task::spawn(name, work));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn stop_drops_a_task_before_it_can_react() {
+        let (stop, tracker) = (CancellationToken::new(), TaskTracker::new());
+        let tasks =
+            TaskSpawner { stop, tracker, io: Handle::current(), control: Handle::current() };
+        let reaction = CancellationToken::new();
+        for _ in 0..32 {
+            let (cancel, reaction) = (tasks.stop.child_token(), reaction.clone());
+            tasks.spawn("prepare", async move {
+                cancel.cancelled().await;
+                reaction.cancel();
+            });
+        }
+
+        tasks.stop.cancel();
+        tasks.tracker.close();
+        tasks.tracker.wait().await;
+        assert!(!reaction.is_cancelled());
     }
 }
