@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use runyard_state::{EventKind, EventNumber, State};
 use runyard_support::error_chain;
 use runyard_transport::retry::Backoff;
 use runyard_transport::task::{BlockingError, blocking};
@@ -17,7 +18,7 @@ use crate::read_model::error::ReadModelError;
 
 /// Minimum interval between updates.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(100);
-/// How many such intervals an update may wait while tasks run and the state itself has all that is new.
+/// How many such intervals an update may wait while tasks run and no list of runs needs it.
 const BUSY_INTERVALS_MAX: u32 = 20;
 /// Initial retry delay after a failure. It doubles with each further failure.
 const RETRY_MIN: Duration = Duration::from_millis(100);
@@ -74,6 +75,7 @@ async fn index_events(
         let view = ctx.replicated.local_view();
 
         let (archives, events_floor) = (view.state.archives.clone(), view.state.events_floor);
+        let indexed = newest_event(&view.state);
         let read_model = Arc::clone(&ctx.read_model);
         let source = source.clone();
         let store = Arc::clone(&ctx.store);
@@ -96,14 +98,15 @@ async fn index_events(
         failures = 0;
 
         // Each batch wakes every database thread, so wait and combine many changes into one batch.
-        // Queries need the read model only for what has left the state.
+        // Lists need the read model for what has left the state, and to filter runs.
         let batching_pause = async {
             for _ in 0..BUSY_INTERVALS_MAX {
                 tokio::time::sleep(UPDATE_INTERVAL).await;
                 let view = ctx.replicated.local_view();
                 let has_left =
                     view.state.archives != archives || view.state.events_floor != events_floor;
-                if has_left || !is_state_current || view.state.active_tasks.is_empty() {
+                let is_needed = has_left || has_run_change_after(&view.state, indexed);
+                if is_needed || !is_state_current || view.state.active_tasks.is_empty() {
                     break;
                 }
             }
@@ -132,11 +135,52 @@ async fn index_events(
     }
 }
 
+fn newest_event(state: &State) -> EventNumber {
+    state.events.last().map_or(state.events_floor, |(number, _)| *number)
+}
+
+/// Returns whether a run has appeared or changed its state after the given event.
+fn has_run_change_after(state: &State, (index, position): EventNumber) -> bool {
+    let next: EventNumber = (index, position + 1);
+    state.events.range(next..).any(|(_, event)| {
+        matches!(
+            event.kind,
+            EventKind::RunSubmitted { .. }
+                | EventKind::RunStarted { .. }
+                | EventKind::RunFinished { .. }
+                | EventKind::RunRetried { .. }
+        )
+    })
+}
+
 /// Returns the maximum backoff before the next attempt, or `None` if no retry is needed.
 fn pause_max(result: Result<Result<(), ReadModelError>, BlockingError>) -> Option<Duration> {
     match result {
         Ok(Ok(())) => None,
         Ok(Err(ReadModelError::DiskFull)) => Some(DISK_FULL_RETRY_MAX),
         Ok(Err(_)) | Err(_) => Some(RETRY_MAX),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_test_state::StateFixture;
+
+    use super::*;
+
+    #[test]
+    fn new_run_ends_the_batching_pause_but_a_further_task_does_not() {
+        let pipeline = "version: 3\nname: p\nstages: { a: { run: x }, b: { run: x } }\n";
+        let mut env = StateFixture::new();
+        env.node("n1", &[]);
+        env.submit(pipeline);
+        env.queue("p-1/a", Vec::new());
+        env.place("p-1/a", &["n1"]);
+        let indexed = newest_event(&env.state);
+
+        env.queue("p-1/b", Vec::new());
+        assert!(!has_run_change_after(&env.state, indexed));
+        env.submit(pipeline);
+        assert!(has_run_change_after(&env.state, indexed));
     }
 }
