@@ -76,6 +76,61 @@ fn only_a_new_or_changed_shard_runs_and_a_later_stage_gets_all_outputs() {
 }
 
 #[test]
+fn shards_that_reuse_a_copy_of_the_code_have_only_their_own_reads_and_writes() {
+    // The shards queue for one slot, and the snapshot is large enough to be handed on.
+    let cluster = Cluster::builder(BINARY).agents(1).cpu_milli(1_000).start();
+    let folder = cluster.folder("reused-code");
+    let stages = r#"stages:
+  work:
+    inputs: { parts: "file:parts" }
+    for-each: parts
+    resources: { cpu: 1 }
+    run: |
+      mkdir out; cat code/common "code/$RUNYARD_MATRIX_SHARD" > out/seen; ls lib >> out/seen
+      if [ "$RUNYARD_MATRIX_SHARD" = s04 ]; then echo mine > code/common; echo new > lib/note; fi
+    outputs: { seen: out }
+  join:
+    inputs: { seen: work.seen }
+    run: echo "all:" $(cat inputs/seen/*/seen)
+"#;
+    let write = |path: &str, text: &str| write_files(&folder, &[(path, &format!("{text}\n"))]);
+    write("runyard.yaml", &format!("{HEAD}{stages}"));
+    write("code/common", "same");
+    write("lib/old", "old");
+    let names: Vec<String> = (0..220).map(|number| format!("s{number:02}")).collect();
+    let shards = &names[..12];
+    for name in &names {
+        write(&format!("code/{name}"), name);
+    }
+    for name in shards {
+        write(&format!("parts/{name}"), name);
+    }
+
+    let run = |name: &str, seen: &str| {
+        let shown = cluster.cli(&folder, &["run"]).exits(0).to_string();
+        assert!(shown.contains(&format!("all:{seen}")), "{shown}");
+        uncached(&cluster, &folder, name, "work")
+    };
+    let seen = shards.iter().map(|name| format!(" same {name} old")).collect::<Vec<_>>().concat();
+    assert_eq!(run("p-1", &seen), shards);
+
+    write("code/s09", "edited");
+    let seen = seen.replace("s09", "edited");
+    assert_eq!(run("p-2", &seen), ["s09"]);
+    write("code/s100", "edited");
+    assert_eq!(run("p-3", &seen), [""; 0]);
+    write("code/common", "other");
+    assert_eq!(run("p-4", &seen.replace("same", "other")), shards);
+
+    cluster.cli(&folder, &["artifacts", "get", "p-1"]).exits(0);
+    let kept = |shard: &str| folder.join("artifacts/p-1/work").join(shard).join("_undeclared");
+    for (path, text) in [("code/common", "mine\n"), ("lib/note", "new\n")] {
+        assert_eq!(fs_err::read_to_string(kept("s04").join(path)).expect("it is kept"), text);
+    }
+    assert_eq!(shards.iter().filter(|shard| kept(shard).exists()).count(), 1);
+}
+
+#[test]
 fn shards_are_named_and_paired_by_name_after_their_positions_change() {
     let cluster = Cluster::shared(BINARY);
     let folder = cluster.folder("named-shards");
