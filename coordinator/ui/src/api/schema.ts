@@ -38,6 +38,8 @@ export const METHODS = {
   "Fleet/GetQueue": ["QueueResponse", false, false],
   "Fleet/GetUsage": ["UsageResponse", false, false],
   "Fleet/RemoveNode": ["RemoveNodeResponse", false, false],
+  "Fleet/ReportPool": ["ReportPoolResponse", false, false],
+  "Fleet/ChangePool": ["ChangePoolResponse", false, false],
   "Fleet/StopOrphan": ["Node", false, false],
   "Fleet/ListCertificates": ["ListCertificatesResponse", false, false],
   "Fleet/RotateCertificate": ["RotateCertificateResponse", false, false],

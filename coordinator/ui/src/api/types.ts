@@ -37,6 +37,8 @@ export interface RpcMethods {
   "Fleet/GetQueue": { request: QueueRequest; response: QueueResponse };
   "Fleet/GetUsage": { request: UsageRequest; response: UsageResponse };
   "Fleet/RemoveNode": { request: RemoveNodeRequest; response: RemoveNodeResponse };
+  "Fleet/ReportPool": { request: ReportPoolRequest; response: ReportPoolResponse };
+  "Fleet/ChangePool": { request: ChangePoolRequest; response: ChangePoolResponse };
   "Fleet/StopOrphan": { request: StopOrphanRequest; response: Node };
   "Fleet/ListCertificates": { request: ListCertificatesRequest; response: ListCertificatesResponse };
   "Fleet/RotateCertificate": { request: RotateCertificateRequest; response: RotateCertificateResponse };
@@ -425,6 +427,17 @@ export interface Certificate {
   authority: string;
   peer: string;
   trouble: string;
+}
+
+export interface ChangePoolRequest {
+  token?: PoolToken;
+  enrol: string[];
+  remove: string[];
+}
+
+export interface ChangePoolResponse {
+  join_tokens: string[];
+  removed: string[];
 }
 
 export interface CheckNodeRequest {
@@ -1711,6 +1724,25 @@ export interface Point {
   value: number;
 }
 
+export interface PoolHost {
+  name: string;
+  is_busy: boolean;
+  has_left: boolean;
+}
+
+export interface PoolJob {
+  name: string;
+  hosts: string[];
+  description: string;
+  is_arriving: boolean;
+  is_outdated: boolean;
+}
+
+export interface PoolToken {
+  id: string;
+  secret: string;
+}
+
 export interface PostponedExpiry {
   version: number;
   kept_by: string;
@@ -1750,6 +1782,7 @@ export interface QueueResponse {
   reservations: QueueReservation[];
   projects: FairShare[];
   users: FairShare[];
+  pool_notes: string[];
 }
 
 export interface Quota {
@@ -1961,6 +1994,25 @@ export interface Replica {
   ready: boolean;
   state: string;
   starting_server?: StartingServer;
+}
+
+export interface ReportPoolRequest {
+  token?: PoolToken;
+  max_nodes: number;
+  jobs: PoolJob[];
+  shape: string;
+  lifetime_ms?: number;
+  problem: string;
+}
+
+export interface ReportPoolResponse {
+  start: number[];
+  unneeded: string[];
+  hosts: PoolHost[];
+  shape: string;
+  authorities_der: string[];
+  addresses: string[];
+  pool: string;
 }
 
 export interface Repository {
