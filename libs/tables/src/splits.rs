@@ -20,8 +20,18 @@ const SPLITS: [(&str, &str); 11] = [
 /// Returns the usual name of the split that a word in the name of a file or folder stands for.
 pub fn split_of_name(name: &str) -> Option<&'static str> {
     let words = || name.split(|character: char| !character.is_ascii_alphabetic());
-    let found = SPLITS.iter().find(|(known, _)| words().any(|it| it.eq_ignore_ascii_case(known)));
+    let found = SPLITS.iter().find(|(known, _)| words().any(|word| is_form_of(word, known)));
     found.map(|(_, split)| *split)
+}
+
+/// Returns whether a word of ASCII letters is `known`, alone or as in `testset`, `testdata` and `testA`.
+fn is_form_of(word: &str, known: &str) -> bool {
+    let Some((start, ending)) = word.split_at_checked(known.len()) else { return false };
+    let is_variant =
+        matches!(ending.as_bytes(), [b'A'..=b'Z']) && start.ends_with(char::is_lowercase);
+    let is_noun = |noun: &&str| ending.eq_ignore_ascii_case(noun);
+    start.eq_ignore_ascii_case(known)
+        && (is_variant || ["", "set", "data", "dataset"].iter().any(is_noun))
 }
 
 /// The splits of a folder that has several. A partition such as `split=test/` is a column instead.
@@ -130,6 +140,16 @@ mod tests {
         assert!(Splits::of_files(&["cat/train_1.jpg", "cat/test_1.jpg"]).is_none());
         assert!(Splits::of_files(&["bullet_train/1", "test_tube/1", "cat/1", "dog/1"]).is_none());
         assert!(Splits::of_files(&["train2017/1.jpg", "val2017/1.jpg"]).is_some());
+    }
+
+    #[test]
+    fn split_may_be_joined_to_a_noun_or_a_capital() {
+        for name in ["testset.csv", "TestSet", "testdata", "testA"] {
+            assert_eq!(split_of_name(name), Some("test"), "{name}");
+        }
+        for name in ["trainer", "contest", "testament", "valve", "tests", "TESTS"] {
+            assert_eq!(split_of_name(name), None, "{name}");
+        }
     }
 
     #[test]

@@ -32,8 +32,10 @@ pub(super) fn select(
     let tables: Vec<&str> = tables.map(|file| file.name.as_str()).collect();
     let splits = Splits::of_tables(&tables);
     let wanted = match (settings.filter.get(SPLIT_COLUMN), &splits) {
-        // A value such as `test_hard` must not select `test_easy.csv`.
-        (Some(value), _) if value.chars().all(char::is_alphabetic) => split_of_name(value),
+        // A value such as `test_hard` or `testA` must not select `test_easy.csv` or `testB.csv`.
+        (Some(value), _) if value.chars().all(char::is_alphabetic) => {
+            split_of_name(&value.to_lowercase())
+        }
         (None, Some(splits)) => {
             let remedy = ", or select its files, as in `where: { split: test }`";
             return Err(ExamplesError::several_splits(from, splits, remedy));

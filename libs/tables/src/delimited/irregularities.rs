@@ -15,7 +15,7 @@ pub(super) struct Irregularities {
     pub(super) empty_rows: u64,
     pub(super) is_from_csv_library: bool,
     /// The line of the first record that stray quotes may have joined from several rows: each of
-    /// its lines has as many cells as a row.
+    /// its lines, or two if they are tab-separated, has as many cells as a row.
     possibly_joined_at: Option<u64>,
     /// The line of the first such record that is also tab-separated or has a numeric column.
     pub(super) probably_joined_at: Option<u64>,
@@ -38,7 +38,10 @@ impl Irregularities {
 
         let lines = source.split(['\r', '\n']).filter(|line| !line.trim().is_empty());
         let rows = lines.map(|line| line.split(char::from(delimiter)));
-        if rows.clone().any(|cells| cells.count() != record.len()) {
+        let is_full = rows.clone().map(|cells| cells.count() == record.len());
+        // Text rarely has tabs, so two full lines suffice, whatever lies between them.
+        let has_tabbed_rows = delimiter == b'\t' && is_full.clone().filter(|it| *it).count() > 1;
+        if !has_tabbed_rows && is_full.clone().any(|it| !it) {
             return;
         }
 

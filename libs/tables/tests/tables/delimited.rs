@@ -16,6 +16,12 @@ fn stray_quotes_in_a_tsv_swallow_no_rows() {
 }
 
 #[test]
+fn stray_quotes_around_an_uneven_row_of_a_tsv_are_refused() {
+    let tsv = "id\ttext\ty\n1\t\"a\tcat\n2\tb\n3\tc\"\tcat\n4\td\tdog\n";
+    assert_refused("t.tsv", tsv, "encloses lines that look like rows");
+}
+
+#[test]
 fn cells_say_whether_they_were_quoted_also_after_a_space() {
     let csv = table("t.csv", " a , \"b\"\nNA, \"NA, x\"\n");
     assert_eq!(
