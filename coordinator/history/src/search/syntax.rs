@@ -40,7 +40,12 @@ pub(super) fn split_filter(filter: &str) -> Result<Vec<(&str, FilterOperator, &s
 }
 
 fn split_field(text: &str) -> Result<(&str, &str), SearchError> {
-    let is_end = |c: char| c.is_whitespace() || OPERATOR_CHARS.contains(&c) || QUOTES.contains(&c);
+    // A task's name has `=` in its brackets, as in `embed[shard=cats]`.
+    let mut is_in_brackets = false;
+    let is_end = |c: char| {
+        is_in_brackets = c == '[' || (is_in_brackets && c != ']');
+        !is_in_brackets && (c.is_whitespace() || OPERATOR_CHARS.contains(&c) || QUOTES.contains(&c))
+    };
     let (field, rest) = text.split_at(text.find(is_end).unwrap_or(text.len()));
     if field.is_empty() || field.starts_with('(') {
         return Err(expected("a field such as `params.lr`", text));
@@ -90,4 +95,18 @@ fn expected(expectation: &str, remainder: &str) -> SearchError {
             truncate_with_ellipsis(remainder, 40)
         ),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn field_may_name_a_shard() {
+        let terms = split_filter("metrics.embed[shard=cats]:loss~5").ok();
+        assert_eq!(
+            terms,
+            Some(vec![("metrics.embed[shard=cats]:loss", FilterOperator::Contains, "5")])
+        );
+    }
 }
