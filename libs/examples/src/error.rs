@@ -10,11 +10,21 @@ pub struct ExamplesError {
     pub remedy: String,
     /// The subfolders do not make two classes, which is also so in a shard of them.
     pub(crate) lacks_classes: bool,
+    /// A table lists several splits, of which `where` can select one.
+    pub needs_split: bool,
+    /// The one that is plainly the test, if the paths of the table's files tell them apart.
+    pub test_split: Option<&'static str>,
 }
 
 impl ExamplesError {
     pub(crate) fn new(problem: impl Into<String>, remedy: impl Into<String>) -> Self {
-        Self { problem: problem.into(), remedy: remedy.into(), lacks_classes: false }
+        Self {
+            problem: problem.into(),
+            remedy: remedy.into(),
+            lacks_classes: false,
+            needs_split: false,
+            test_split: None,
+        }
     }
 
     pub(crate) fn several_splits(from: &str, splits: &Splits<'_>, other_remedy: &str) -> Self {
@@ -26,6 +36,18 @@ impl ExamplesError {
             format!("`{from}` has several splits, so some examples may be training data"),
             format!("name only {test}{other_remedy}"),
         )
+    }
+
+    pub(crate) fn table_of_splits(table: &str, by_path: Option<&Splits<'_>>) -> Self {
+        let test_split = by_path.and_then(Splits::plain_test).map(|(split, _)| split);
+        let split = test_split.unwrap_or("NAME");
+        let error = Self::new(
+            format!("`{table}` lists several splits, so some examples may be training data"),
+            format!(
+                "test that table with `where: {{ split: {split} }}`, which `init --where split={split}` writes"
+            ),
+        );
+        Self { needs_split: true, test_split, ..error }
     }
 
     pub(crate) fn without_classes(problem: String, remedy: &str) -> Self {

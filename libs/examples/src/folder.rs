@@ -29,7 +29,7 @@ pub(crate) fn read(
     let from = reader.examples.from.as_str();
     let mut notes = Vec::new();
     let files = list(reader, from)?;
-    let Metadata { tables, labels: listed } =
+    let Metadata { tables, labels: listed, split_column } =
         if label_folder.is_none() { metadata::read(reader, &files)? } else { Metadata::default() };
     // As in torchvision's and Hugging Face's loaders, annotations beside the media are no examples.
     let has_media = files.iter().any(|name| is_media(name));
@@ -43,11 +43,14 @@ pub(crate) fn read(
         && tables.is_empty()
         && (reader.examples.metric.is_none() || reader.metric_with_labels().is_some());
     let paths: Vec<&str> = names.iter().map(String::as_str).collect();
-    if let Some(splits) = Splits::of_files(&paths)
-        && !(scores_subfolders && splits.may_be_classes(&paths))
+    let splits =
+        Splits::of_files(&paths).filter(|it| !(scores_subfolders && it.may_be_classes(&paths)));
+    let has_own_table = tables.iter().any(|table| !table.contains('/'));
+    if let Some(splits) = &splits
+        && !has_own_table
     {
-        let remedy = ", or if they are classes, list the examples in a table";
-        return Err(ExamplesError::several_splits(from, &splits, remedy));
+        let remedy = ", or if they are classes, list the examples in a table such as `test.csv`";
+        return Err(ExamplesError::several_splits(from, splits, remedy));
     }
 
     let labels: Vec<Value> = match label_folder {
@@ -85,6 +88,12 @@ pub(crate) fn read(
         remedy,
     )?;
     notes.extend(left_out::note(from, &others, reason));
+    // This comes last, because `init` then goes on with the table.
+    if let Some(table) = tables.iter().min_by_key(|table| table.len())
+        && (splits.is_some() || split_column.is_mixed())
+    {
+        return Err(ExamplesError::table_of_splits(&format!("{from}/{table}"), splits.as_ref()));
+    }
 
     for (name, label) in names.into_iter().zip(labels) {
         let path = format!("{from}/{name}");

@@ -25,6 +25,7 @@ pub use error::ExamplesError;
 pub use example::{Example, Value};
 pub use folder::is_media;
 pub use job::{EXAMPLES_VARIABLE, ExamplesJob, JobFolders, runner_digest};
+pub use metadata::METADATA_NAMES;
 pub use reader::ExampleReader;
 pub use table::chat::{LAST_MESSAGE, ends_with_answer};
 pub use table::column_list;

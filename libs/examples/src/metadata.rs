@@ -3,15 +3,19 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use icu_normalizer::ComposingNormalizerBorrowed;
 use runyard_checks::DataFile;
 use runyard_tables::{CellKind, quote_cell};
 
 use crate::error::ExamplesError;
 use crate::example::{LABEL, Value};
 use crate::reader::ExampleReader;
+use crate::table::column_list;
+use crate::table::files::SplitColumn;
 use crate::table::rows::{RawCell, read_rows};
 
-const TABLE_NAMES: [&str; 3] = ["metadata.csv", "metadata.jsonl", "metadata.parquet"];
+/// The names of the tables that list a folder's files.
+pub const METADATA_NAMES: [&str; 3] = ["metadata.csv", "metadata.jsonl", "metadata.parquet"];
 
 /// What a folder's metadata files say. Paths start at that folder.
 #[derive(Default)]
@@ -19,9 +23,10 @@ pub(crate) struct Metadata {
     pub(crate) tables: Vec<String>,
     /// The label of each file that they list.
     pub(crate) labels: BTreeMap<String, Value>,
+    pub(crate) split_column: SplitColumn,
 }
 
-/// Reads the metadata files among the sorted `names`. A table without `file_name` is none.
+/// Reads the metadata files among the sorted `names`.
 pub(crate) fn read(
     reader: &ExampleReader<'_>,
     names: &[String],
@@ -30,17 +35,22 @@ pub(crate) fn read(
     let mut metadata = Metadata::default();
     for table in names {
         let (folder, name) = table.rsplit_once('/').unwrap_or(("", table));
-        if !TABLE_NAMES.contains(&name) {
+        if !METADATA_NAMES.contains(&name) {
             continue;
         }
 
         let shown = format!("{from}/{table}");
         let file = DataFile { name: name.to_owned(), path: reader.require(&shown)? };
-        let earlier_count = metadata.labels.len();
+        let (mut columns, mut lists_files) = (None, false);
         read_rows((&file, &shown), None, &mut |position, cells| {
+            columns.get_or_insert_with(|| {
+                column_list(&cells.iter().map(|it| it.column.as_str()).collect::<Vec<_>>())
+            });
             let names_file =
                 |it: &&RawCell| it.column == "file_name" || it.column.ends_with("_file_name");
             let Some(cell) = cells.iter().find(names_file) else { return Ok(()) };
+            lists_files = true;
+            metadata.split_column.observe(cells);
             let refusal = |problem: &str| {
                 ExamplesError::new(
                     format!("`{shown}`, {position}: {} {problem}", quote_cell(&cell.text)),
@@ -48,8 +58,20 @@ pub(crate) fn read(
                 )
             };
             let path = ExampleReader::path_in(folder, cell.text.trim());
-            let path = path.filter(|path| names.binary_search(path).is_ok());
             let path = path.ok_or_else(|| refusal("is not in the folder"))?;
+            if names.binary_search(&path).is_err() {
+                let nfc = ComposingNormalizerBorrowed::new_nfc();
+                let composed = nfc.normalize(&path);
+                return Err(if names.iter().any(|name| nfc.normalize(name) == composed) {
+                    let remedy = "give the table and the files' names the same form, such as NFC; macOS may write NFD".to_owned();
+                    ExamplesError {
+                        remedy,
+                        ..refusal("differs from its file's name in Unicode normalization")
+                    }
+                } else {
+                    refusal("is not in the folder")
+                });
+            }
 
             // The script of a metric may expect a subfolder's name, which is no label here.
             let is_in_subfolder = Path::new(&path).components().count() > 1;
@@ -66,9 +88,16 @@ pub(crate) fn read(
                 _ => Ok(()),
             }
         })?;
-        if metadata.labels.len() > earlier_count {
-            metadata.tables.push(table.clone());
+        if !lists_files {
+            let found = columns
+                .map_or_else(|| "it has no rows".to_owned(), |it| format!("its columns are {it}"));
+            return Err(ExamplesError::new(
+                format!("`{shown}` lists no files in a column `file_name`: {found}"),
+                "give the column of paths that name in the first line, or name that table as the test \
+                 data; if it has no labels, rename or remove it",
+            ));
         }
+        metadata.tables.push(table.clone());
     }
     Ok(metadata)
 }

@@ -7,8 +7,9 @@ pub(crate) mod rows;
 use std::collections::{BTreeMap, HashMap};
 
 use runyard_pipeline::{ExampleColumns, ExampleId};
-use runyard_tables::{CellBuffer, CellKind, Json, quote_cell};
+use runyard_tables::{CellBuffer, CellKind, Json, Splits, quote_cell, split_of_name};
 
+use self::files::{SPLIT_COLUMN, SplitColumn, wanted_split};
 use self::rows::{RawCell, read_rows};
 use crate::error::ExamplesError;
 use crate::example::{Example, Value};
@@ -46,11 +47,20 @@ pub(crate) fn read(
     let id_column = if let ExampleId::Column(name) = &settings.id { Some(&**name) } else { None };
     let mut table = Table { reader, settings, facts: BTreeMap::new(), ids: HashMap::new() };
 
+    let path_of = |cells: &[RawCell]| {
+        let cell = cells.iter().find(|cell| settings.files.contains_key(&cell.column))?;
+        ExampleReader::path_in("", cell.text.trim())
+    };
+    let (named_split, mut paths) = (settings.filter.get(SPLIT_COLUMN), Vec::new());
+
     // A CSV column's type depends on all of its cells, so the data is read twice.
     let (mut notes, mut unread, mut unread_bytes, mut read_bytes) = (Vec::new(), Vec::new(), 0, 0);
     for (file, shown) in &files {
         let (file_notes, reason) = read_rows((file, shown), id_column, &mut |_, cells| {
             cells.iter().for_each(|cell| table.observe(cell));
+            if named_split.is_some() || table.is_selected(cells) {
+                paths.extend(path_of(cells));
+            }
             Ok(())
         })?;
         notes.extend(file_notes);
@@ -73,6 +83,23 @@ pub(crate) fn read(
         "remove it, or write it as CSV, JSON Lines or Parquet, plain or with gzip or zstd",
     )?;
 
+    // A row's split is in its column `split`, or else in its table's name, or else in its file's path.
+    let from = &reader.examples.from;
+    let paths: Vec<&str> = paths.iter().map(String::as_str).collect();
+    let is_split_known = table.facts.contains_key(SPLIT_COLUMN)
+        || files.iter().all(|(file, _)| split_of_name(&file.name).is_some());
+    let by_path =
+        Splits::of_files(&paths).filter(|it| !is_split_known && !it.may_be_classes(&paths));
+    if by_path.is_some() && named_split.is_none() {
+        return Err(ExamplesError::table_of_splits(from, by_path.as_ref()));
+    }
+    let wanted = by_path.zip(named_split.and_then(|value| wanted_split(value)));
+    let mut by_columns = settings.clone();
+    if wanted.is_some() {
+        by_columns.filter.remove(SPLIT_COLUMN);
+    }
+    table.settings = &by_columns;
+
     table.check_columns()?;
     notes.extend(table.facts.iter().filter_map(|(name, facts)| {
         let text = facts.first_text.as_ref().filter(|_| facts.scalar_count > facts.text_count)?;
@@ -80,23 +107,39 @@ pub(crate) fn read(
     }));
 
     let (mut left_out_count, mut unlabeled_count) = (0_u64, 0_u64);
+    let (mut split_column, mut has_examples) = (SplitColumn::default(), false);
     for (file, shown) in &files {
         read_rows((file, shown), id_column, &mut |position, cells| {
-            if !table.is_selected(cells) {
+            let is_wanted = wanted.as_ref().is_none_or(|(splits, split)| {
+                path_of(cells).and_then(|path| splits.split_of(&path)) == Some(*split)
+            });
+            if !is_wanted || !table.is_selected(cells) {
                 left_out_count += 1;
                 return Ok(());
             }
+            split_column.observe(cells);
             let is_label = |cell: &RawCell| settings.label.as_ref() == Some(&cell.column);
             if cells.iter().any(|cell| cell.is_class_label && cell.text == "-1" && is_label(cell)) {
                 unlabeled_count += 1;
                 return Ok(());
             }
+            has_examples = true;
             let prefix = if files.len() > 1 { format!("{}, ", file.name) } else { String::new() };
             let example = table.example(format!("{prefix}{position}"), cells);
             visit(example.map_err(|ExamplesError { problem, remedy, .. }| {
                 ExamplesError::new(format!("`{shown}`, {position}: {problem}"), remedy)
             })?)
         })?;
+    }
+    // This comes last, so that `init` sees the columns before it applies `--where`.
+    if split_column.is_mixed() && settings.label.as_deref() != Some(SPLIT_COLUMN) {
+        return Err(ExamplesError::table_of_splits(from, None));
+    }
+    if unlabeled_count > 0 && !has_examples {
+        return Err(ExamplesError::new(
+            format!("the test in `{from}` has no labels, because a `ClassLabel` of -1 is none"),
+            "name a held-out split that has labels, such as `validation`",
+        ));
     }
     if left_out_count > 0 {
         notes.push(format!("`where` leaves out {left_out_count} of the rows"));

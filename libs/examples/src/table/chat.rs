@@ -13,11 +13,13 @@ pub const LAST_MESSAGE: &str = "[-1]";
 /// Returns whether a cell is a list of messages, in which the assistant answers last.
 pub fn ends_with_answer(text: &str) -> bool {
     let last = Json::parse_list(text).filter(|it| it.len() > 1).and_then(|mut it| it.pop());
-    last.is_some_and(|message| has_role(message, "assistant"))
+    last.is_some_and(is_answer)
 }
 
-fn has_role(message: Json<'_>, role: &str) -> bool {
-    message.at(&["role"]).is_some_and(|it| it.string() == role)
+/// Returns whether a message is the assistant's, in OpenAI's form or in ShareGPT's.
+fn is_answer(message: Json<'_>) -> bool {
+    let role = message.at(&["role"]).or_else(|| message.at(&["from"]));
+    role.is_some_and(|it| matches!(&*it.string(), "assistant" | "gpt" | "model" | "function_call"))
 }
 
 /// If `label` names a last message, moves that from its chat into a cell named `label`.
@@ -31,14 +33,15 @@ pub(super) fn split_label<'a>(
 
     let chat = &cells[index];
     let mut messages = Json::parse_list(chat.text.trim()).unwrap_or_default();
-    let Some(last) = messages.pop().filter(|it| !messages.is_empty() && !has_role(*it, "user"))
+    let Some(last) =
+        messages.pop().filter(|it| !messages.is_empty() && (!it.is_object() || is_answer(*it)))
     else {
         let problem =
             format!("`{}` is not a list of messages that ends with an answer", chat.column);
-        return Err(ExamplesError::new(problem, "add the answer, or remove the row"));
+        return Err(ExamplesError::new(problem, "add the assistant's answer, or remove the row"));
     };
     let calls_tools = last.at(&["tool_calls"]).is_some_and(|it| it.items().next().is_some());
-    let answer = match last.at(&["content"]) {
+    let answer = match last.at(&["content"]).or_else(|| last.at(&["value"])) {
         Some(content) if !calls_tools => content,
         _ => last,
     };

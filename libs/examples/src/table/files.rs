@@ -4,7 +4,7 @@ use runyard_checks::{DataFile, list_data_files};
 use runyard_pipeline::ExampleColumns;
 use runyard_tables::{FileKind, Splits, is_hidden_or_auxiliary, split_of_name};
 
-use super::rows::read_rows;
+use super::rows::{RawCell, read_rows};
 use crate::error::ExamplesError;
 use crate::left_out::is_unread_table;
 use crate::reader::ExampleReader;
@@ -32,15 +32,12 @@ pub(super) fn select(
     let tables: Vec<&str> = tables.map(|file| file.name.as_str()).collect();
     let splits = Splits::of_tables(&tables);
     let wanted = match (settings.filter.get(SPLIT_COLUMN), &splits) {
-        // A value such as `test_hard` or `testA` must not select `test_easy.csv` or `testB.csv`.
-        (Some(value), _) if value.chars().all(char::is_alphabetic) => {
-            split_of_name(&value.to_lowercase())
-        }
+        (Some(value), _) => wanted_split(value),
         (None, Some(splits)) => {
             let remedy = ", or select its files, as in `where: { split: test }`";
             return Err(ExamplesError::several_splits(from, splits, remedy));
         }
-        _ => None,
+        (None, None) => None,
     };
 
     let split_of = |name: &str| match &splits {
@@ -61,6 +58,34 @@ pub(super) fn select(
     }
     settings.filter.remove(SPLIT_COLUMN);
     Ok(named)
+}
+
+/// Returns the split that `where` selects by names. A value such as `test_hard` or `testA` has none,
+/// because it must not select `test_easy.csv` or `testB.csv`.
+pub(super) fn wanted_split(value: &str) -> Option<&'static str> {
+    if value.chars().all(char::is_alphabetic) { split_of_name(&value.to_lowercase()) } else { None }
+}
+
+/// What the column `split` says of the rows so far.
+#[derive(Default)]
+pub(crate) struct SplitColumn {
+    has_training: bool,
+    has_held_out: bool,
+}
+
+impl SplitColumn {
+    pub(crate) fn observe(&mut self, cells: &[RawCell]) {
+        let cell = cells.iter().find(|cell| cell.column == SPLIT_COLUMN);
+        match cell.and_then(|cell| split_of_name(&cell.text)) {
+            Some("train") => self.has_training = true,
+            Some(_) => self.has_held_out = true,
+            None => {}
+        }
+    }
+
+    pub(crate) fn is_mixed(&self) -> bool {
+        self.has_training && self.has_held_out
+    }
 }
 
 /// Returns whether a file is a table, even a broken one. Only its start tells that from a sidecar such as

@@ -141,8 +141,11 @@ fn metadata_file_has_the_labels_in_place_of_the_subfolders() {
     };
     let labels = |table| outcome(table).expect("succeeds").column("y_true");
     assert_eq!(labels("file_name,label\ncam1/2.jpg,dog\ncam0/1.jpg,cat\n"), ["cat", "dog"]);
-    assert_eq!(labels("camera,place\ncam0,door\n"), ["cam0", "cam1"]);
 
+    assert_refused(outcome("filename,label\ncam0/1.jpg,cat\n"), "its columns are filename, label");
+    assert_refused(outcome("file_name,label\n"), "it has no rows");
+    let mixed = "file_name,label,split\ncam0/1.jpg,cat,train\ncam1/2.jpg,dog,test\n";
+    assert_refused(outcome(mixed), "`v/metadata.csv` lists several splits");
     assert_refused(outcome("file_name,pet\ncam0/1.jpg,cat\n"), "has no `label`");
     assert_refused(outcome("file_name,label\ncam0/9.jpg,cat\n"), "is not in the folder");
     assert_refused(outcome("file_name,label\ncam0/1.jpg,cat\n"), "left out `v/cam1/2.jpg`");
@@ -183,4 +186,10 @@ fn classes_may_be_named_like_two_splits_unless_the_metric_can_ignore_them() {
     let labels = outcome("from: v, metric: accuracy").expect("succeeds").column("y_true");
     assert_eq!(labels, ["bus", "car", "test", "train", "train"]);
     assert_refused(outcome("from: v, metric: psnr"), "several splits");
+}
+
+#[test]
+fn name_in_another_normal_form_is_explained() {
+    let files = [("v/metadata.csv", "file_name,label\n\u{e9}.jpg,cat\n"), ("v/e\u{301}.jpg", "")];
+    assert_refused(Project::new(&files, "from: v").predict("1"), "Unicode normalization");
 }

@@ -43,5 +43,18 @@ fn last_message_of_a_chat_is_the_label_and_predict_gets_the_others() {
     };
     let outcome = chat("assistant").expect("succeeds");
     assert_eq!([outcome.column("y_true"), outcome.column("y_pred")], [["A"], ["messages Q"]]);
+    assert_refused(chat("tool"), "ends with an answer");
     assert_refused(chat("user"), "line 1: `messages` is not a list of messages that ends with");
+}
+
+#[test]
+fn chat_may_have_the_form_of_sharegpt() {
+    let chat = |role: &str| {
+        let row = format!(
+            r#"{{"c": [{{"from": "human", "value": "Q"}}, {{"from": "{role}", "value": "A"}}]}}"#
+        );
+        Project::new(&[("t.jsonl", &row)], "from: t.jsonl, id: [c], label: 'c[-1]'").predict("1")
+    };
+    assert_eq!(chat("gpt").expect("succeeds").column("y_true"), ["A"]);
+    assert_refused(chat("human"), "ends with an answer");
 }

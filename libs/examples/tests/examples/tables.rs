@@ -280,3 +280,23 @@ fn json_is_a_split_only_if_it_has_rows() {
     assert_eq!(outcome(r#"{"lr": 0.1}"#).expect("succeeds").column("id"), ["1"]);
     assert_refused(outcome(r#"[{"x": 2}]"#), "several splits");
 }
+
+#[test]
+fn table_that_lists_several_splits_needs_where() {
+    for table in ["f\ntrain/1\ntest/2\n", "f,split\ntrain/1,train\ntest/2,test\n"] {
+        let files = [("d/t.csv", table), ("d/train/1", ""), ("d/test/2", "")];
+        let outcome = |keys: &str| {
+            Project::new(&files, &format!("from: d/t.csv, id: f, files: {{ f: d }}{keys}"))
+                .predict("1")
+        };
+        assert_refused(outcome(""), "lists several splits");
+        assert_eq!(outcome(", where: { split: test }").expect(table).column("id"), ["test/2"]);
+    }
+}
+
+#[test]
+fn split_without_labels_suggests_another() {
+    let mut project = Project::new(&[], "from: t.arrow, id: x, label: label, where: { label: -1 }");
+    project.write("t.arrow", include_bytes!("../files/class-label.arrow"));
+    assert_refused(project.predict("1"), "such as `validation`");
+}

@@ -38,10 +38,10 @@ impl Irregularities {
 
         let lines = source.split(['\r', '\n']).filter(|line| !line.trim().is_empty());
         let rows = lines.map(|line| line.split(char::from(delimiter)));
-        let is_full = rows.clone().map(|cells| cells.count() == record.len());
+        let mut is_full = rows.clone().map(|cells| cells.count() == record.len());
         // Text rarely has tabs, so two full lines suffice, whatever lies between them.
         let has_tabbed_rows = delimiter == b'\t' && is_full.clone().filter(|it| *it).count() > 1;
-        if !has_tabbed_rows && is_full.clone().any(|it| !it) {
+        if !has_tabbed_rows && is_full.any(|it| !it) {
             return;
         }
 

@@ -76,16 +76,32 @@ impl TestSource {
         &self,
         layout: &ExampleLayout,
         metric: Option<&str>,
-        mut visit: impl FnMut(Example),
+        visit: impl FnMut(Example),
     ) -> Result<Vec<String>> {
+        self.try_read(layout, metric, visit).map_err(usage_error)
+    }
+
+    /// Reads the data although a table lists several splits, of which one is selected later.
+    fn read_any_splits(&self, layout: &ExampleLayout, visit: impl FnMut(Example)) -> Result<()> {
+        match self.try_read(layout, None, visit) {
+            Err(error) if !error.needs_split => Err(usage_error(error)),
+            _ => Ok(()),
+        }
+    }
+
+    fn try_read(
+        &self,
+        layout: &ExampleLayout,
+        metric: Option<&str>,
+        mut visit: impl FnMut(Example),
+    ) -> std::result::Result<Vec<String>, ExamplesError> {
         let (from, layout, metric) = (self.from.clone(), layout.clone(), metric.map(str::to_owned));
         let examples = Examples { from, layout, metric, in_flight: 1 };
         let reader = ExampleReader { examples: &examples, roots: &self.roots, output: None };
-        let notes = reader.read(|example| {
+        reader.read(|example| {
             visit(example);
             Ok(())
-        });
-        notes.map_err(usage_error)
+        })
     }
 
     /// Returns the files below `from`, or `None` if it is a file itself.
@@ -127,7 +143,7 @@ impl TestSource {
             ExampleLayout::Rows(ExampleColumns { id, label: None, cluster: None, files, filter });
         let mut survey =
             TableSurvey { columns: Vec::new(), samples: BTreeMap::new(), chats: BTreeSet::new() };
-        self.read(&layout, None, |example| {
+        self.read_any_splits(&layout, |example| {
             for (name, value) in example.values {
                 if !survey.samples.contains_key(&name) {
                     survey.columns.push(name.clone());
@@ -161,6 +177,20 @@ impl TestSource {
             .map(|pair| pair.map(|(column, value)| (column.into(), value.into())))
             .collect::<Result<_>>()?;
         filter.extend(self.split_filter());
+        if !files.is_empty() {
+            let id = ExampleId::Hash(Vec::new());
+            let all = ExampleColumns {
+                id,
+                label: None,
+                cluster: None,
+                files: files.clone(),
+                filter: filter.clone(),
+            };
+            let refusal = self.try_read(&ExampleLayout::Rows(all), None, drop).err();
+            if let Some(split) = refusal.and_then(|it| it.test_split) {
+                filter.insert(SPLIT_COLUMN.to_owned(), split.to_owned());
+            }
+        }
         let layout = |id| {
             let [label, cluster] = [choices.label, choices.cluster].map(|it| it.map(str::to_owned));
             ExampleLayout::Rows(ExampleColumns {

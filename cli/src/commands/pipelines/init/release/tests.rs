@@ -291,3 +291,15 @@ fn label_that_names_a_chat_is_its_last_message() {
     assert_eq!(columns(&data).label.as_deref(), Some("messages[-1]"));
     assert_eq!(columns(&data).id, ExampleId::Hash(vec!["messages".to_owned()]));
 }
+
+#[test]
+fn metadata_file_above_the_splits_is_narrowed_to_the_test() {
+    let table =
+        ("d/metadata.csv", "file_name,pet\ntrain/1.jpg,cat\ntest/2.jpg,cat\ntest/3.jpg,dog\n");
+    let files = [table, ("d/train/1.jpg", ""), ("d/test/2.jpg", ""), ("d/test/3.jpg", "")];
+    for from in ["d", table.0] {
+        let data = described(&files, from, &flags(Some("pet"), "accuracy")).expect(from);
+        assert_eq!((&*data.examples.from, &*columns(&data).filter["split"]), (table.0, "test"));
+        assert_eq!(data.notes[0], "the test has 2 examples");
+    }
+}

@@ -1,7 +1,7 @@
 //! Finds the test inside a folder that also has other splits, or a metadata file.
 
 use runyard_errors::Result;
-use runyard_examples::{ExampleReader, SPLIT_COLUMN};
+use runyard_examples::{ExampleReader, METADATA_NAMES, SPLIT_COLUMN};
 use runyard_pipeline::{ExampleLayout, Examples};
 use runyard_tables::{Splits, TableFormat};
 
@@ -23,8 +23,10 @@ impl TestSource {
         let has_label_folder = label.is_some_and(|it| self.label_folder(it).is_ok());
 
         let mut paths: Vec<&str> = files.iter().map(String::as_str).collect();
+        // A metadata file above the splits has their labels, so `where` selects among its rows.
+        let has_metadata = !has_label_folder && paths.iter().any(|it| METADATA_NAMES.contains(it));
         let of_files = Splits::of_files(&paths)
-            .filter(|_| !is_table)
+            .filter(|_| !is_table && !has_metadata)
             .filter(|splits| label.is_some() || !splits.may_be_classes(&paths));
         // Common Voice has `train.tsv` and `test.tsv` beside `clips/`.
         paths.retain(|it| is_table || TableFormat::of_path(it).is_some() && !it.contains('/'));
@@ -59,7 +61,7 @@ impl TestSource {
         let reader = ExampleReader { examples: &examples, roots: &self.roots, output: None };
         if let [table] = reader.metadata_tables(files).map_err(usage_error)?.as_slice() {
             // Only the folder shows how many of its files the table lacks.
-            self.read(&ExampleLayout::default(), None, drop)?;
+            self.read_any_splits(&ExampleLayout::default(), drop)?;
             self.enter(table);
         }
         Ok(self)
