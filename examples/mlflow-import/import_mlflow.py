@@ -4,6 +4,7 @@ Each copy is created with a tag that names its original, so a repeat finds it an
 """
 
 import argparse
+import copyreg
 import hashlib
 import json
 import multiprocessing
@@ -32,6 +33,7 @@ from mlflow.entities import (
     ViewType,
 )
 from mlflow.exceptions import MlflowException
+from mlflow.protos.model_registry_pb2 import ModelVersion
 from mlflow.store.artifact.artifact_repository_registry import get_artifact_repository
 
 SOURCE_TAG = "imported.source_id"
@@ -53,6 +55,8 @@ def isolate(settings: dict[str, str]) -> None:
         del os.environ[name]
     # ~/.mlflow/credentials and ~/.netrc would override the token.
     os.environ.update(settings, HOME=os.devnull, USERPROFILE=os.devnull, NETRC=os.devnull)
+    # Results are pickled, and a version keeps its aliases in a Protobuf list, which refuses that.
+    copyreg.pickle(type(ModelVersion().aliases), lambda items: (list, (list(items),)))
 
     def exit_with_parent() -> None:
         if parent := multiprocessing.parent_process():

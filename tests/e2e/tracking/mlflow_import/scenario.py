@@ -209,6 +209,12 @@ def check(uri: str, token: str, ca: str, runyard_env: dict[str, str]) -> None:
     use = f"import mlflow; mlflow.log_metric('x', mlflow.pyfunc.load_model('models:/{MODEL}/2').predict([[0]])[0])"
     subprocess.run([sys.executable, "-c", use], env=runyard_env, stdout=sys.stderr, check=True)
 
+    # A repeat still works once a copy has an alias.
+    runyard.set_registered_model_alias(MODEL, "staging", "3")
+    importer = Importer(source, runyard)
+    importer.copy_all({})
+    assert not importer.failures, importer.failures
+
     # History does not become the latest version of a model that has moved on in Runyard.
     runyard.create_model_version(MODEL, f"models:/{MODEL}/2")
     for path in ["gone", "late.txt"]:
