@@ -4,6 +4,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use runyard_harness::{Cluster, ProcessSweeper, wait_for, wait_none_left, write_files};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
@@ -75,6 +77,28 @@ fn pool_starts_one_host_across_a_kill_and_stops_it_once_it_is_idle() {
     assert_eq!(lines(&hosts.join("stopped")), [started[0].as_str(); 2]);
     let events = cluster.cli(&hosts, &["events"]).exits(0).stdout;
     assert!(!events.contains("unreachable") && !events.contains("alarm"), "{events}");
+}
+
+#[test]
+fn agent_that_gets_sigterm_leaves_without_an_alarm() {
+    let cluster = Cluster::builder(BINARY).agents(0).start();
+    let hosts = cluster.folder("hosts");
+    let dir = hosts.join("agent");
+    let _sweep = ProcessSweeper::of(&dir);
+    let start = format!("exec {BINARY} agent $RUNYARD_AGENT_FLAGS --dir {}", dir.display());
+    let flags = ["--max", "1", "--agent-flags", "--simulate-gpus 1 --cpus 1"];
+    let _autoscaler = cluster.cli_begun(&hosts, &autoscale(&start, "true", &flags));
+    let run = submit(&cluster);
+    assert_eq!(cluster.wait_over(&run, TIMEOUT)["state"], "succeeded");
+
+    // `scancel` signals the agent itself, and not only its supervisor.
+    let status = fs_err::read(dir.join("running.json")).expect("a file");
+    let status: serde_json::Value = serde_json::from_slice(&status).expect("JSON");
+    let pid = status["process"]["pid"].as_i64().expect("a number");
+    kill(Pid::from_raw(i32::try_from(pid).expect("a PID")), Signal::SIGTERM).expect("it runs");
+
+    let events = wait_for_output(&cluster, &["events"], "removed by pool auto");
+    assert!(!events.contains("unreachable"), "{events}");
 }
 
 #[test]

@@ -230,8 +230,11 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     keep_memory_private();
 
     // Workers are not the agent's children, so they keep running however it exits.
-    let stop = signals::stop_on_signals(/* allows_forced_exit */ true)?;
     let drain = supervise::drain_on_signal()?;
+    // `scancel` sends SIGTERM to every process of a job. An agent that may leave has no successor that
+    // would upload its workers' logs and results.
+    let on_terminate = run_args.leave_after.is_some().then(|| drain.clone());
+    let stop = signals::stop_or_drain_on_signals(/* allows_forced_exit */ true, on_terminate)?;
     let accepts_upgrades = !run_args.no_upgrades;
     let mut config = AgentConfig { log, drain_and_exit: drain, ..build_config(run_args)? };
     if let Some(listener) = gateway_socket::take_inherited(config.gateway) {

@@ -106,7 +106,8 @@ pub(super) async fn run(dir: PathBuf, grace: Duration, may_leave: bool) -> Resul
     // Let the agent report their results to the cluster.
     let _ = tokio::time::timeout(FINAL_REPORT_TIMEOUT, wait_for_exit(&mut agent, &mut child_exits))
         .await;
-    signal_agent(agent, Signal::SIGTERM);
+    // SIGTERM only drains an agent that may leave.
+    signal_agent(agent, Signal::SIGINT);
     wait_for_exit(&mut agent, &mut child_exits).await;
     tracing::info!(stopped = stopped.unwrap_or_default(), "shutdown complete");
     Ok(ExitOutcome::OK)
