@@ -189,7 +189,11 @@ impl CliError {
         let mut messages = Vec::new();
         let mut cause = self.source();
         while let Some(error) = cause {
-            let message = error.to_string();
+            // A status displays all its fields, in debug form.
+            let message = match error.downcast_ref::<tonic::Status>() {
+                Some(status) => status.message().to_owned(),
+                None => error.to_string(),
+            };
             // Wrapper errors often repeat their source's message.
             if !text_so_far.contains(&message) {
                 text_so_far.push_str(&message);

@@ -88,7 +88,7 @@ mod tests {
         let broken = std::io::Error::other("refused");
         let broken = Status::from_error(Box::new(tonic::ConnectError(Box::new(broken))));
         assert_eq!(broken.code(), tonic::Code::Unavailable);
-        assert_eq!(CliError::from(broken).message(), "no coordinator responded");
+        assert_eq!(CliError::from(broken).to_single_line(), "no coordinator responded: refused");
     }
 
     #[test]
