@@ -180,7 +180,10 @@ fn demand_after_lookup(state: &State, lookup: &Demand) -> Option<Demand> {
 fn obstacle(pool: &NodePool, wanted: &Demand) -> Option<String> {
     let (name, size) = (&pool.name, wanted.gang_size());
     if size > pool.max_nodes {
-        return Some(format!("pool {name} has at most {} nodes, {size} wanted", pool.max_nodes));
+        return Some(format!(
+            "pool {name} is limited to `--max {}`, {size} wanted",
+            pool.max_nodes
+        ));
     }
 
     let wanted = [as_far_as_known(pool, wanted)];
@@ -202,7 +205,9 @@ pub fn pool_for_stage<'a>(
     stage: &Stage,
 ) -> Result<&'a str, Vec<String>> {
     if !pools.is_empty() && stage.deploy().is_some() && !stage.resources.tolerates_pools() {
-        return Err(vec![format!("a pool's nodes need `tolerations: [{POOL_TOLERATION}]`")]);
+        return Err(vec![format!(
+            "its replicas use a pool's nodes only if the stage has `tolerations: [{POOL_TOLERATION}]`"
+        )]);
     }
 
     let mut obstacles = Vec::new();
@@ -227,8 +232,10 @@ pub fn explain_wait(pool: &NodePool, state: &State, waiting: &Demand) -> Option<
     add_required_time(state, &mut waiting);
     let limit = || {
         let (name, count, max) = (&pool.name, pool.host_count(), pool.max_nodes);
-        (count + waiting.gang_size() > max)
-            .then(|| format!("pool {name} is at its limit, with {count} of {max} nodes"))
+        let size = waiting.gang_size();
+        (count + size > max).then(|| {
+            format!("pool {name} uses {count} of its {max} nodes, and cannot add {size} more")
+        })
     };
     pool.request_for(&waiting.key)
         .or_else(|| obstacle(pool, &waiting))

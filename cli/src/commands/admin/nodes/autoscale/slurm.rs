@@ -48,6 +48,9 @@ impl Slurm {
         let binary = full_binary()
             .map_err(|error| error.with_message("Slurm jobs need the full runyard binary"))?;
         let (program, flags) = sbatch.split_first().ok_or_else(invalid_sbatch)?;
+        if program.starts_with('-') {
+            return Err(invalid_sbatch());
+        }
         // After a restart, the pool's jobs may be all that the site lets the user submit.
         let allocation = match record.allocation.take() {
             Some(known) => known,
