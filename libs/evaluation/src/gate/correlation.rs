@@ -229,8 +229,7 @@ impl DecisionRecord {
         };
         Some(format!(
             "The differences in {name} are correlated {among}, so its interval {effect}. To say which \
-             examples are related, give them the same `cluster_id`, and each independent one its own; \
-             with `examples:`, name such a column in `cluster:`."
+             examples are related, give them the same `cluster_id`, and each independent one its own."
         ))
     }
 }
