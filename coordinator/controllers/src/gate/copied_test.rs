@@ -55,8 +55,12 @@ pub(super) async fn find(
             // The snapshot's opens are observed, and its files are located by their paths alone.
             read.retain(|(at, id), file| at == file.path.as_str() || !test.contains(at, *id));
         }
-        let found = files.training.iter().find_map(|read| copied_files(&test, read.keys()));
-        (found.or_else(|| copied_objects(&files)), files)
+        let found = files.training.iter().find_map(|read| {
+            copied_files(&test, read.keys())
+                .or_else(|| renamed_copies(&files.row_files, read.keys()))
+        });
+        // Of a streamed input, only the manifest is known.
+        (found.or_else(|| renamed_copies(&files.test_objects, files.streamed.iter())), files)
     };
     let (mut found, ReadFiles { test, training, on_hosts, test_host, mut unlisted, .. }) =
         read_store(&ctx.store, list).await?;
@@ -104,11 +108,14 @@ pub(super) async fn find(
 /// The copies, and what they are copies of.
 type Finding = (Copies, String);
 
-/// Of a streamed input, only the manifest is known.
-fn copied_objects(files: &ReadFiles) -> Option<Finding> {
+/// Finds the copies of a test's `files` that have another name than their original.
+fn renamed_copies<'a>(
+    files: &[(String, Digest)],
+    training: impl Iterator<Item = &'a (String, Digest)>,
+) -> Option<Finding> {
     let mut test = TestFiles::default();
-    test.add(files.test_objects.iter());
-    copied_files(&test, files.streamed.iter().filter(|(at, id)| !test.contains(at, *id)))
+    test.add(files.iter());
+    copied_files(&test, training.filter(|(at, id)| !test.contains(at, *id)))
 }
 
 fn copied_files<'a>(
@@ -216,8 +223,7 @@ mod tests {
         let object = |at: &str| vec![(at.to_owned(), Digest::of(b"etag"))];
         for (streamed, is_copy) in [("s3://b/train/7.tar", true), ("s3://b/test/0.tar", false)] {
             let (test_objects, streamed) = (object("s3://b/test/0.tar"), object(streamed));
-            let files = ReadFiles { test_objects, streamed, ..ReadFiles::default() };
-            assert_eq!(copied_objects(&files).is_some(), is_copy);
+            assert_eq!(renamed_copies(&test_objects, streamed.iter()).is_some(), is_copy);
         }
     }
 }

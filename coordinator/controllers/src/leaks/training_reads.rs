@@ -29,6 +29,8 @@ pub(crate) type LocatedFiles = BTreeMap<(String, Digest), FileEntry>;
 #[derive(Default)]
 pub(crate) struct ReadFiles {
     pub(crate) test: LocatedFiles,
+    /// The files that the rows of the test name, such as its images.
+    pub(crate) row_files: Vec<(String, Digest)>,
     /// What each stage has read, without the test itself, which a training may open to validate. Together,
     /// the rows that one stage passes to the next would look like rows that repeat by chance.
     pub(crate) training: Vec<LocatedFiles>,
@@ -87,6 +89,7 @@ pub(crate) fn read_files(
     let stages = run.pipeline.user_stages().filter(|stage| trainers.contains(&stage.name));
     let read: Vec<_> = stages.map(|stage| (&stage.name, lister.read_by(stage))).collect();
     let (test, makers) = lister.test(evaluation, &read);
+    let row_files = lister.row_files(evaluation);
 
     // The stage that splits the data has read the test data, of course.
     let others = read.into_iter().filter(|(name, _)| !makers.contains(*name));
@@ -134,7 +137,7 @@ pub(crate) fn read_files(
         let id = etag.map_or(*id, |etag| object_id(file.size, Some(&etag), None));
         found.test_objects.push((at.clone(), id));
     }
-    ReadFiles { test, training, ..found }
+    ReadFiles { test, row_files, training, ..found }
 }
 
 /// Returns the [`HostData::paths`] of `stage`.
@@ -284,6 +287,19 @@ impl Lister<'_> {
         (test, with_lenders(inputs.run, sources.into_iter()))
     }
 
+    /// Returns the [`ReadFiles::row_files`] in the snapshot. The table is not read here, and a folder
+    /// without a name such as `test` may also hold the training's files.
+    fn row_files(&self, evaluation: &Stage) -> Vec<(String, Digest)> {
+        let layout = evaluation.examples.as_ref().map(|it| &it.layout);
+        let has_files = matches!(layout, Some(ExampleLayout::Rows(it)) if !it.files.is_empty());
+        let Some(declared) = evaluation.test.as_ref().filter(|_| has_files) else {
+            return Vec::new();
+        };
+        let patterns = test_file_patterns(declared);
+        let files = self.snapshot_files(|path| patterns.matches(path) && is_held_out_example(path));
+        files.into_keys().collect()
+    }
+
     /// Returns the files of the snapshot that `stage` opened, and those of its inputs.
     fn read_by(&mut self, stage: &Stage) -> LocatedFiles {
         let opened = self.opened_by(stage);
@@ -345,6 +361,13 @@ impl Lister<'_> {
     }
 }
 
+/// Returns whether a file is one example, in a folder with a name such as `test`.
+fn is_held_out_example(path: &str) -> bool {
+    role_of(path) == FileRole::Examples
+        && TableFormat::of_path(path).is_none()
+        && path.rsplit_once('/').is_some_and(|(folder, _)| is_held_out(folder))
+}
+
 /// Returns the tables that `where: { split }` leaves out by their names.
 fn tables_of_other_splits<'a>(
     locations: impl Iterator<Item = &'a str>,
@@ -389,6 +412,14 @@ mod tests {
             ["d/train-0.csv".to_owned()].into()
         );
         assert!(others("d/all.csv").is_empty());
+    }
+
+    #[test]
+    fn rows_name_only_the_examples_of_a_held_out_folder() {
+        assert!(is_held_out_example("root/test/1.jpg"));
+        for path in ["root/train/1.jpg", "images/test_tube.jpg", "test/rows.csv", "test/score.py"] {
+            assert!(!is_held_out_example(path), "{path}");
+        }
     }
 
     #[test]
