@@ -1,6 +1,6 @@
 //! Reads the `metadata.csv` with which Hugging Face's `datasets` lists and labels a folder's files.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use icu_normalizer::ComposingNormalizerBorrowed;
@@ -33,6 +33,7 @@ pub(crate) fn read(
 ) -> Result<Metadata, ExamplesError> {
     let from = &reader.examples.from;
     let mut metadata = Metadata::default();
+    let base_names: BTreeSet<&str> = names.iter().map(|name| base_name(name)).collect();
     for table in names {
         let (folder, name) = table.rsplit_once('/').unwrap_or(("", table));
         if !METADATA_NAMES.contains(&name) {
@@ -41,14 +42,20 @@ pub(crate) fn read(
 
         let shown = format!("{from}/{table}");
         let file = DataFile { name: name.to_owned(), path: reader.require(&shown)? };
-        let (mut columns, mut lists_files) = (None, false);
+        let (mut columns, mut lists_files, mut is_about_files) = (None, false, false);
         read_rows((&file, &shown), None, &mut |position, cells| {
             columns.get_or_insert_with(|| {
                 column_list(&cells.iter().map(|it| it.column.as_str()).collect::<Vec<_>>())
             });
             let names_file =
                 |it: &&RawCell| it.column == "file_name" || it.column.ends_with("_file_name");
-            let Some(cell) = cells.iter().find(names_file) else { return Ok(()) };
+            let Some(cell) = cells.iter().find(names_file) else {
+                is_about_files |= cells.iter().any(|it| {
+                    it.column.eq_ignore_ascii_case(LABEL)
+                        || base_names.contains(base_name(it.text.trim()))
+                });
+                return Ok(());
+            };
             lists_files = true;
             metadata.split_column.observe(cells);
             let refusal = |problem: &str| {
@@ -89,6 +96,10 @@ pub(crate) fn read(
             }
         })?;
         if !lists_files {
+            // A table about something else is left out like any other file.
+            if columns.is_some() && !is_about_files {
+                continue;
+            }
             let found = columns
                 .map_or_else(|| "it has no rows".to_owned(), |it| format!("its columns are {it}"));
             return Err(ExamplesError::new(
@@ -100,6 +111,10 @@ pub(crate) fn read(
         metadata.tables.push(table.clone());
     }
     Ok(metadata)
+}
+
+fn base_name(path: &str) -> &str {
+    path.rsplit(['/', '\\']).next().unwrap_or(path)
 }
 
 fn label_of(cell: &RawCell) -> Value {

@@ -144,6 +144,9 @@ fn metadata_file_has_the_labels_in_place_of_the_subfolders() {
 
     assert_refused(outcome("filename,label\ncam0/1.jpg,cat\n"), "its columns are filename, label");
     assert_refused(outcome("file_name,label\n"), "it has no rows");
+    assert_refused(outcome("image,pet\n1.jpg,cat\n"), "its columns are image, pet");
+    assert_refused(outcome("id,label\n1,cat\n"), "its columns are id, label");
+    assert_eq!(labels("camera,place\ncam0,door\n"), ["cam0", "cam1"]);
     let mixed = "file_name,label,split\ncam0/1.jpg,cat,train\ncam1/2.jpg,dog,test\n";
     assert_refused(outcome(mixed), "`v/metadata.csv` lists several splits");
     assert_refused(outcome("file_name,pet\ncam0/1.jpg,cat\n"), "has no `label`");
