@@ -297,3 +297,61 @@ fn stored_training_data_is_searched_for_a_mounted_test_but_not_for_a_mounted_mod
         assert!(finding.is_none_or(|text| output.contains(text)), "{train}, {mount}: {output}");
     }
 }
+
+const LISTED: &str = r#"version: 3
+name: listed
+defaults: { resources: { cpu: 0.1 } }
+stages:
+  train:
+    inputs: { data: { from: "dataset://DATASET@1", include: train/ } }
+    run: mkdir out && cat inputs/data/train/list.csv > out/model
+    outputs: { model: out }
+  eval:
+    evaluates: { model: train.model }
+    inputs: { data: { from: "dataset://DATASET@1", include: [metadata.csv, test/] } }
+    examples:
+      from: inputs/data/metadata.csv
+      id: [file_name]
+      label: label
+      files: { file_name: inputs/data }
+      where: { split: test }
+      metric: accuracy
+    run: python3 "$RUNYARD_EXAMPLES" ask.py
+  gate:
+    gate: { results: eval, checks: { accuracy: { metric: accuracy, min: 0.5 } } }
+"#;
+const ASK: &str = "
+import os
+open(os.environ['RUNYARD_INPUT_MODEL'] + '/model').read()
+def predict(example): return 'cat' if int(open(example['file_name']).read()) < 33 else 'dog'
+";
+
+#[test]
+fn test_is_the_selected_rows_of_a_table_and_the_files_that_they_name() {
+    let cluster = Cluster::shared(BINARY);
+    let code = cluster.folder("code");
+    // The test has the images from 0 to 59.
+    let run = |dataset: &str, first_image: u32, exit_code| {
+        let data = cluster.folder(dataset);
+        let (mut test, mut training) = (String::new(), String::new());
+        for number in 0..60_u32 {
+            let label = if number < 30 { "cat" } else { "dog" };
+            let image = (first_image + number).to_string();
+            write_files(&data, &[(&format!("train/{number}.png"), &image)]);
+            write_files(&data, &[(&format!("test/{number}.png"), &number.to_string())]);
+            training.push_str(&format!("train/{number}.png,{label}\n"));
+            test.push_str(&format!("test/{number}.png,{label}\n"));
+        }
+        write_files(&data, &[("metadata.csv", &format!("file_name,label\n{training}{test}"))]);
+        write_files(&data, &[("train/list.csv", &format!("file_name,label\n{training}"))]);
+        cluster.cli(&data, &["datasets", "add", dataset, "."]).exits(0);
+
+        let pipeline = LISTED.replace("DATASET", dataset);
+        write_files(&code, &[("runyard.yaml", &pipeline), ("ask.py", ASK)]);
+        cluster.cli(&code, &["run", "--wait"]).exits(exit_code).to_string()
+    };
+
+    run("apart", 60, 0);
+    let output = run("copied", 40, WAITS);
+    assert!(output.contains("20 of the test's 61 files"), "{output}");
+}

@@ -9,6 +9,7 @@ mod search;
 mod test_files;
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use runyard_blobs::BlobStore;
@@ -47,23 +48,21 @@ pub(super) async fn find(
     if evaluation.allowed.contains(&Risk::TestInTraining) {
         return Ok(None);
     }
+    let (named, left_out) = Box::pin(named_files(ctx, current, evaluation)).await?;
     let (loaded, stage) = (current.clone(), evaluation.clone());
     let list = move |store: &BlobStore| {
-        let mut files = read_files(store, (&*loaded.state, &*loaded.run), &stage);
-        let test = TestFiles::of(&files.test);
+        let mut files = read_files(store, (&*loaded.state, &*loaded.run), &stage, &named);
+        let test = TestFiles::of(&files.test, &test_columns(&stage));
         for read in &mut files.training {
             // The snapshot's opens are observed, and its files are located by their paths alone.
             read.retain(|(at, id), file| at == file.path.as_str() || !test.contains(at, *id));
         }
-        let found = files.training.iter().find_map(|read| {
-            copied_files(&test, read.keys())
-                .or_else(|| renamed_copies(&files.row_files, read.keys()))
-        });
-        // Of a streamed input, only the manifest is known.
-        (found.or_else(|| renamed_copies(&files.test_objects, files.streamed.iter())), files)
+        let found = files.training.iter().find_map(|read| copied_files(&test, read.keys()));
+        (found.or_else(|| copied_objects(&files)), files)
     };
     let (mut found, ReadFiles { test, training, on_hosts, test_host, mut unlisted, .. }) =
         read_store(&ctx.store, list).await?;
+    unlisted.extend(left_out);
     let is_test_on_host = test_host.is_some();
     if found.is_none() && test.is_empty() && !is_test_on_host && evaluation.examples.is_none() {
         return Ok(None);
@@ -105,17 +104,38 @@ pub(super) async fn find(
     }))
 }
 
+/// Returns the files that the selected rows of the test's stored tables name, and what was not read.
+async fn named_files(
+    ctx: &ControllerContext,
+    current: &LoadedRun,
+    evaluation: &Stage,
+) -> Result<(BTreeSet<PathBuf>, BTreeSet<String>), Status> {
+    let (mut named, mut unlisted) = (BTreeSet::new(), BTreeSet::new());
+    if test_columns(evaluation).files.is_empty() {
+        return Ok((named, unlisted));
+    }
+    let (loaded, stage) = (current.clone(), evaluation.clone());
+    let list = move |store: &BlobStore| {
+        read_files(store, (&*loaded.state, &*loaded.run), &stage, &BTreeSet::new()).test
+    };
+    let tables = read_store(&ctx.store, list).await?;
+    let (mut job, contents) = test_job(&tables, evaluation, &mut unlisted);
+    job.lists_named_files = true;
+    if !contents.is_empty() {
+        let answer = ask_child(ctx, &current.run.project, &job, contents, &mut unlisted).await?;
+        named.extend(answer.into_iter().flat_map(|it| it.named_files).map(PathBuf::from));
+    }
+    Ok((named, unlisted))
+}
+
 /// The copies, and what they are copies of.
 type Finding = (Copies, String);
 
-/// Finds the copies of a test's `files` that have another name than their original.
-fn renamed_copies<'a>(
-    files: &[(String, Digest)],
-    training: impl Iterator<Item = &'a (String, Digest)>,
-) -> Option<Finding> {
+/// Of a streamed input, only the manifest is known.
+fn copied_objects(files: &ReadFiles) -> Option<Finding> {
     let mut test = TestFiles::default();
-    test.add(files.iter());
-    copied_files(&test, training.filter(|(at, id)| !test.contains(at, *id)))
+    test.add(files.test_objects.iter());
+    copied_files(&test, files.streamed.iter().filter(|(at, id)| !test.contains(at, *id)))
 }
 
 fn copied_files<'a>(
@@ -150,7 +170,8 @@ fn test_job(
             contents.push(file.chunks);
         }
     }
-    let (test, columns) = (TestFiles::of(test), test_columns(evaluation));
+    let columns = test_columns(evaluation);
+    let test = TestFiles::of(test, &columns);
     (SearchJob { test, test_tables, columns, ..SearchJob::default() }, contents)
 }
 
@@ -187,22 +208,30 @@ async fn copies_in_store(
     if job.stored.is_empty() {
         return Ok(None);
     }
+    Ok(ask_child(ctx, project, &job, contents, unlisted).await?.and_then(|answer| answer.found))
+}
 
-    let (header, awaits_store) = (job_header(&job, contents.len()), AtomicBool::new(false));
+/// Returns `None` if the child fails. Notes that, or what the child left out, in `unlisted`.
+async fn ask_child(
+    ctx: &ControllerContext,
+    project: &ProjectName,
+    job: &SearchJob,
+    contents: Vec<ContentRef>,
+    unlisted: &mut BTreeSet<String>,
+) -> Result<Option<SearchAnswer>, Status> {
+    let (header, awaits_store) = (job_header(job, contents.len()), AtomicBool::new(false));
     let input = stream_files(&ctx.store, project, header, contents, &awaits_store);
-    let SearchAnswer { found, left_out, .. } =
-        match find_copies_in_child(&ctx.identity.executable, input).await {
-            Ok(answer) => answer,
-            Err(_) if awaits_store.load(Ordering::Relaxed) => return Err(store_unavailable()),
-            Err(reason) => {
-                tracing::warn!(%project, reason, "failed to search a training's data for a test");
-                unlisted
-                    .insert("tables and archives (the coordinator's log has the cause)".to_owned());
-                return Ok(None);
-            }
-        };
-    unlisted.extend(left_out);
-    Ok(found)
+    let mut answer = match find_copies_in_child(&ctx.identity.executable, input).await {
+        Ok(answer) => answer,
+        Err(_) if awaits_store.load(Ordering::Relaxed) => return Err(store_unavailable()),
+        Err(reason) => {
+            tracing::warn!(%project, reason, "failed to search a training's data for a test");
+            unlisted.insert("tables and archives (the coordinator's log has the cause)".to_owned());
+            return Ok(None);
+        }
+    };
+    unlisted.append(&mut answer.left_out);
+    Ok(Some(answer))
 }
 
 fn test_columns(evaluation: &Stage) -> TestColumns {
@@ -211,7 +240,7 @@ fn test_columns(evaluation: &Stage) -> TestColumns {
         return TestColumns::default();
     };
     let id = if let ExampleId::Column(name) = &columns.id { Some(name.clone()) } else { None };
-    TestColumns { id, filter: columns.filter.clone() }
+    TestColumns { id, filter: columns.filter.clone(), files: columns.files.clone() }
 }
 
 #[cfg(test)]
@@ -223,7 +252,8 @@ mod tests {
         let object = |at: &str| vec![(at.to_owned(), Digest::of(b"etag"))];
         for (streamed, is_copy) in [("s3://b/train/7.tar", true), ("s3://b/test/0.tar", false)] {
             let (test_objects, streamed) = (object("s3://b/test/0.tar"), object(streamed));
-            assert_eq!(renamed_copies(&test_objects, streamed.iter()).is_some(), is_copy);
+            let files = ReadFiles { test_objects, streamed, ..ReadFiles::default() };
+            assert_eq!(copied_objects(&files).is_some(), is_copy);
         }
     }
 }

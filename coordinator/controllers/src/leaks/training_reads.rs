@@ -1,7 +1,7 @@
 //! Lists the files of a test, and the other files that the training of its model has read.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use md5::{Digest as _, Md5};
 use runyard_blobs::BlobStore;
@@ -29,8 +29,6 @@ pub(crate) type LocatedFiles = BTreeMap<(String, Digest), FileEntry>;
 #[derive(Default)]
 pub(crate) struct ReadFiles {
     pub(crate) test: LocatedFiles,
-    /// The files that the rows of the test name, such as its images.
-    pub(crate) row_files: Vec<(String, Digest)>,
     /// What each stage has read, without the test itself, which a training may open to validate. Together,
     /// the rows that one stage passes to the next would look like rows that repeat by chance.
     pub(crate) training: Vec<LocatedFiles>,
@@ -68,11 +66,13 @@ pub(crate) struct HostPath {
     pub(crate) is_declared_test: bool,
 }
 
-/// Lists both sides for `evaluation`. Blocks.
+/// Lists both sides for `evaluation`. `named` has the files that the test's rows name, by their paths
+/// from the working directory. Blocks.
 pub(crate) fn read_files(
     store: &BlobStore,
     (state, run): (&State, &Run),
     evaluation: &Stage,
+    named: &BTreeSet<PathBuf>,
 ) -> ReadFiles {
     let inputs = RunInputs { store, state, run, compares_objects: false };
     let is_model = |name: &str| inputs.is_tested_model(evaluation, name);
@@ -88,8 +88,7 @@ pub(crate) fn read_files(
         Lister { inputs, snapshot, found: ReadFiles::default(), test_mounts: BTreeMap::new() };
     let stages = run.pipeline.user_stages().filter(|stage| trainers.contains(&stage.name));
     let read: Vec<_> = stages.map(|stage| (&stage.name, lister.read_by(stage))).collect();
-    let (test, makers) = lister.test(evaluation, &read);
-    let row_files = lister.row_files(evaluation);
+    let (test, makers) = lister.test(evaluation, named, &read);
 
     // The stage that splits the data has read the test data, of course.
     let others = read.into_iter().filter(|(name, _)| !makers.contains(*name));
@@ -137,7 +136,7 @@ pub(crate) fn read_files(
         let id = etag.map_or(*id, |etag| object_id(file.size, Some(&etag), None));
         found.test_objects.push((at.clone(), id));
     }
-    ReadFiles { test, row_files, training, ..found }
+    ReadFiles { test, training, ..found }
 }
 
 /// Returns the [`HostData::paths`] of `stage`.
@@ -217,10 +216,19 @@ impl Lister<'_> {
     fn test(
         &mut self,
         evaluation: &Stage,
+        named: &BTreeSet<PathBuf>,
         trained_on: &[(&StageName, LocatedFiles)],
     ) -> (LocatedFiles, BTreeSet<StageName>) {
         let inputs = self.inputs;
         let from = evaluation.examples.as_ref().map(|examples| &examples.from);
+        let is_in_from = |path: &Path| from.is_none_or(|it| path.starts_with(it));
+        // Beside tables that name files, only those files are examples.
+        let layout = evaluation.examples.as_ref().map(|it| &it.layout);
+        let names_files = matches!(layout, Some(ExampleLayout::Rows(it)) if !it.files.is_empty());
+        let is_test = |path: &Path| {
+            let is_table = || path.to_str().is_some_and(|it| TableFormat::of_path(it).is_some());
+            named.contains(path) || is_in_from(path) && (!names_files || is_table())
+        };
         // Otherwise the code may take only one split of the files, or share a corpus with the training.
         let may_be_test = |key: &(String, Digest), file: &FileEntry| {
             role_of(file.path.as_str()) == FileRole::Examples
@@ -236,12 +244,12 @@ impl Lister<'_> {
             }
             let mut files = self.input_files(evaluation, name.as_str(), input);
             let place = input.place(name);
-            let is_example =
-                |path: &str| from.is_none_or(|it| Path::new(&place).join(path).starts_with(it));
+            let placed = |path: &str| Path::new(&place).join(path);
+            let is_example = |path: &str| is_test(&placed(path));
             files.retain(|key, file| {
                 is_example(file.path.as_str()) && (from.is_some() || may_be_test(key, file))
             });
-            is_in_inputs |= !files.is_empty();
+            is_in_inputs |= files.values().any(|file| is_in_from(&placed(file.path.as_str())));
 
             // Captured rows are kept apart by their time, and an `overlap:` decides for its own test.
             let is_checked = checks.iter().any(|(_, it)| it.test.input.source == input.source);
@@ -253,7 +261,7 @@ impl Lister<'_> {
             self.found.test_objects.extend(objects(inputs, evaluation, name.as_str(), is_example));
 
             let inside = from.and_then(|from| Path::new(from).strip_prefix(&place).ok());
-            if (inside.is_some() || is_example(""))
+            if (inside.is_some() || is_in_from(&placed("")))
                 && let Some(mut mount) = mount_of(inputs, evaluation, name.as_str())
             {
                 mount.examples =
@@ -264,8 +272,8 @@ impl Lister<'_> {
         }
 
         let mut files = match (from, &evaluation.test) {
-            (Some(_), _) if is_in_inputs => LocatedFiles::new(),
-            (Some(from), _) => self.snapshot_files(|path| Path::new(path).starts_with(from)),
+            (Some(_), _) if is_in_inputs => self.snapshot_files(|it| named.contains(Path::new(it))),
+            (Some(_), _) => self.snapshot_files(|path| is_test(Path::new(path))),
             (None, Some(declared)) => {
                 let patterns = test_file_patterns(declared);
                 self.snapshot_files(|path| patterns.matches(path))
@@ -277,27 +285,13 @@ impl Lister<'_> {
         };
         files.retain(|key, file| from.is_some() || may_be_test(key, file));
         test.extend(files);
-        if let Some(ExampleLayout::Rows(columns)) =
-            evaluation.examples.as_ref().map(|it| &it.layout)
+        if let Some(ExampleLayout::Rows(columns)) = layout
             && let Some(split) = columns.filter.get("split")
         {
             let others = tables_of_other_splits(test.keys().map(|(at, _)| at.as_str()), split);
             test.retain(|(at, _), _| !others.contains(at));
         }
         (test, with_lenders(inputs.run, sources.into_iter()))
-    }
-
-    /// Returns the [`ReadFiles::row_files`] in the snapshot. The table is not read here, and a folder
-    /// without a name such as `test` may also hold the training's files.
-    fn row_files(&self, evaluation: &Stage) -> Vec<(String, Digest)> {
-        let layout = evaluation.examples.as_ref().map(|it| &it.layout);
-        let has_files = matches!(layout, Some(ExampleLayout::Rows(it)) if !it.files.is_empty());
-        let Some(declared) = evaluation.test.as_ref().filter(|_| has_files) else {
-            return Vec::new();
-        };
-        let patterns = test_file_patterns(declared);
-        let files = self.snapshot_files(|path| patterns.matches(path) && is_held_out_example(path));
-        files.into_keys().collect()
     }
 
     /// Returns the files of the snapshot that `stage` opened, and those of its inputs.
@@ -361,13 +355,6 @@ impl Lister<'_> {
     }
 }
 
-/// Returns whether a file is one example, in a folder with a name such as `test`.
-fn is_held_out_example(path: &str) -> bool {
-    role_of(path) == FileRole::Examples
-        && TableFormat::of_path(path).is_none()
-        && path.rsplit_once('/').is_some_and(|(folder, _)| is_held_out(folder))
-}
-
 /// Returns the tables that `where: { split }` leaves out by their names.
 fn tables_of_other_splits<'a>(
     locations: impl Iterator<Item = &'a str>,
@@ -412,14 +399,6 @@ mod tests {
             ["d/train-0.csv".to_owned()].into()
         );
         assert!(others("d/all.csv").is_empty());
-    }
-
-    #[test]
-    fn rows_name_only_the_examples_of_a_held_out_folder() {
-        assert!(is_held_out_example("root/test/1.jpg"));
-        for path in ["root/train/1.jpg", "images/test_tube.jpg", "test/rows.csv", "test/score.py"] {
-            assert!(!is_held_out_example(path), "{path}");
-        }
     }
 
     #[test]

@@ -85,7 +85,8 @@ fn only_selected_rows_are_the_test_and_a_bad_table_is_named() {
     let split = |number| if number < 50 { "test" } else { "train" };
     let all = table("x,split", 0..200, |it| format!("{it},{}", split(it)));
     let training = |rows| table("x,split", rows, |it| format!("{it},train"));
-    let settings = TestColumns { id: None, filter: [("split".into(), "test".into())].into() };
+    let filter = [("split".into(), "test".into())].into();
+    let settings = TestColumns { filter, ..TestColumns::default() };
 
     let selected_by_name = table("x", 0..50, |it| it.to_string());
     assert_eq!(copied(&[selected_by_name, training(0..200)], &settings), Some(50));
@@ -120,4 +121,27 @@ fn copies_are_counted_beyond_the_keys_that_are_remembered() {
     (0..1_100_000).for_each(|key| counter.add(key, "last.csv"));
     let copies = counter.finish().expect("copies");
     assert_eq!((copies.copied, copies.by_chance, copies.location.as_str()), (30, 0, "last.csv"));
+}
+
+#[test]
+fn paths_select_the_rows_and_files_of_a_table_without_a_split() {
+    let row = |it: u32| format!("{}/{it}.jpg,a", if it < 60 { "test" } else { "train" });
+    let list = |rows: Range<u32>| table("file,label", rows, row);
+    let settings = TestColumns {
+        id: None,
+        filter: [("split".into(), "test".into())].into(),
+        files: [("file".into(), "root".into())].into(),
+    };
+    assert_eq!(copied(&[list(0..120), list(60..120)], &settings), None);
+    assert_eq!(copied(&[list(0..120), list(40..120)], &settings), Some(20));
+
+    let named = |path: &str, bytes: Vec<u8>| {
+        let mut search = RowSearch::new(settings.clone());
+        search.add_test(path, TableFile::Shared(Arc::new(bytes))).expect("a table");
+        Vec::from_iter(search.named_files())
+    };
+    assert_eq!(named("all.csv", list(59..61).1), ["root/test/59.jpg"]);
+    assert_eq!(named("test.csv", list(59..61).1), ["root/test/59.jpg", "root/train/60.jpg"]);
+    let with_column = b"file,split\ntest/1.jpg,train\ntrain/2.jpg,test\n".to_vec();
+    assert_eq!(named("all.csv", with_column), ["root/train/2.jpg"]);
 }

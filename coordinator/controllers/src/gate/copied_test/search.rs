@@ -49,6 +49,9 @@ pub(super) struct SearchJob {
     pub(super) test: TestFiles,
     pub(super) test_tables: Vec<JobFile>,
     pub(super) columns: TestColumns,
+    /// Whether to answer with the files that the test's rows name.
+    #[serde(default)]
+    pub(super) lists_named_files: bool,
     /// The training's tables, and then its archives.
     pub(super) stored: Vec<JobFile>,
     /// All of the training's stored files, if they are searched on the test's node instead of `paths`.
@@ -69,6 +72,8 @@ pub(in crate::gate) struct SearchAnswer {
     pub(super) left_out: BTreeSet<String>,
     pub(super) has_test: bool,
     pub(super) has_test_rows: bool,
+    #[serde(default)]
+    pub(super) named_files: BTreeSet<String>,
 }
 
 /// Fails if the job is for a host, and this one has none of its paths.
@@ -143,7 +148,9 @@ pub(in crate::gate) fn search(mut input: impl Read) -> Result<SearchAnswer, Stri
         // An agent discards the answer of a child that has not read all of its input.
         io::copy(&mut input, &mut io::sink()).map_err(|error| error.to_string())?;
     }
-    Ok(SearchAnswer { found, left_out: search.unlisted, has_test, has_test_rows })
+    let named_files =
+        if job.lists_named_files { search.rows.named_files() } else { BTreeSet::new() };
+    Ok(SearchAnswer { found, left_out: search.unlisted, has_test, has_test_rows, named_files })
 }
 
 struct Search<'a> {

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use runyard_checks::CopyCounter;
+use runyard_checks::{CopyCounter, TestColumns};
+use runyard_tables::TableFormat;
 use runyard_types::Digest;
 use serde::{Deserialize, Serialize};
 
@@ -18,9 +19,12 @@ pub(super) struct TestFiles {
 }
 
 impl TestFiles {
-    pub(super) fn of(test: &LocatedFiles) -> Self {
+    pub(super) fn of(test: &LocatedFiles, columns: &TestColumns) -> Self {
+        // The files that a table names have a folder of their own, wherever the table is.
+        let is_list = |at: &str| !columns.files.is_empty() && TableFormat::of_path(at).is_some();
         let mut files = Self::default();
-        files.add(test.keys());
+        files.add(test.keys().filter(|key| is_list(&key.0)));
+        files.add(test.keys().filter(|key| !is_list(&key.0)));
         files.sizes.extend(test.values().map(|file| file.size));
         files
     }

@@ -5,8 +5,10 @@ use std::hash::{DefaultHasher, Hash, Hasher as _};
 
 use icu_normalizer::ComposingNormalizer;
 use runyard_tables::{
-    Cell, CellKind, Column, Position, ReadOptions, RowSink, Stop, TableError, TableFile, fold_name,
+    Cell, CellKind, Column, Position, ReadOptions, RowSink, Splits, Stop, TableError, TableFile,
+    fold_name, split_of_name,
 };
+use runyard_text::resolve_path;
 use serde::{Deserialize, Serialize};
 
 use super::comparable::write_exact;
@@ -21,6 +23,8 @@ const UNSEEN_DUPLICATES: usize = 4;
 const SAMPLE_KEYS: usize = 1_000_000;
 /// How many rows show a table's columns. JSON may add one in any row.
 const COLUMN_ROWS: usize = 10_000;
+/// The key of a filter that also selects by names.
+const SPLIT: &str = "split";
 
 /// How many of a test's rows or files are also in the training data.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -104,6 +108,49 @@ pub struct TestColumns {
     pub id: Option<String>,
     /// The values that a row must have to be part of the test.
     pub filter: BTreeMap<String, String>,
+    /// The columns that name files, each with the folder at which its paths start.
+    #[serde(default)]
+    pub files: BTreeMap<String, String>,
+}
+
+impl TestColumns {
+    /// Visits the rows of `tables` that the filter selects, up to a damaged one in each. A row's split is
+    /// in its column `split`, or else in its table's name, or else in its file's path.
+    fn for_each_selected(
+        &self,
+        tables: &[(String, TableFile<'static>)],
+        compared: &Names,
+        visit: &mut dyn FnMut(&Row),
+    ) {
+        let wanted = self.filter.get(SPLIT).and_then(|value| split_of_name(&value.to_lowercase()));
+        let mut is_split_known = tables
+            .iter()
+            .all(|(path, _)| path.rsplit('/').next().and_then(split_of_name).is_some());
+        let mut paths: Vec<String> = Vec::new();
+        if wanted.is_some() && !is_split_known && !self.files.is_empty() {
+            let unfiltered = Self { files: self.files.clone(), ..Self::default() };
+            for (path, file) in tables {
+                let mut on_row = |row: &Row| paths.extend(row.first_path());
+                let mut sink = RowHasher::new(compared, &unfiltered, &mut on_row);
+                let _ = sink.read(path, file);
+                is_split_known |= sink.columns.iter().any(|column| column.is_split);
+            }
+        }
+
+        let paths: Vec<&str> = paths.iter().map(String::as_str).collect();
+        let by_path = Splits::of_files(&paths).filter(|_| !is_split_known);
+        let mut on_row = |row: &Row| {
+            let is_wanted = by_path.as_ref().is_none_or(|splits| {
+                row.first_path().and_then(|path| splits.split_of(&path)) == wanted
+            });
+            if is_wanted {
+                visit(row);
+            }
+        };
+        for (path, file) in tables {
+            let _ = RowHasher::new(compared, self, &mut on_row).read(path, file);
+        }
+    }
 }
 
 /// The folded names of columns.
@@ -136,6 +183,19 @@ impl RowSearch {
         Ok(())
     }
 
+    /// Returns the files that the test's selected rows name, by their paths from the working directory.
+    pub fn named_files(&self) -> BTreeSet<String> {
+        let mut paths = BTreeSet::new();
+        for tables in self.tests.values() {
+            self.settings.for_each_selected(tables, &Names::new(), &mut |row: &Row| {
+                for (folder, name) in &row.files {
+                    paths.extend(resolve_path(folder, name).inside_root());
+                }
+            });
+        }
+        paths
+    }
+
     /// Adds a table of the training. If it fails to read a row, those before it still count.
     pub fn add(
         &mut self,
@@ -151,17 +211,17 @@ impl RowSearch {
 
             let key = (names.clone(), shared.clone());
             let counter = self.counters.entry(key).or_insert_with(|| {
-                let mut test = Vec::new();
-                for (path, file) in tables {
-                    let mut on_row = |row| test.push(row);
-                    let mut sink = RowHasher::new(&shared, &self.settings.filter, &mut on_row);
-                    // The rows before a damaged one are still compared.
-                    let _ = sink.read(path, file);
-                }
+                let mut test: Vec<u64> = Vec::new();
+                let mut on_row = |row: &Row| test.extend(row.key());
+                self.settings.for_each_selected(tables, &shared, &mut on_row);
                 CopyCounter::new(test)
             });
-            let mut on_row = |row| counter.add(row, location);
-            RowHasher::new(&shared, &BTreeMap::new(), &mut on_row).read(path, file)?;
+            let mut on_row = |row: &Row| {
+                if let Some(key) = row.key() {
+                    counter.add(key, location);
+                }
+            };
+            RowHasher::new(&shared, &TestColumns::default(), &mut on_row).read(path, file)?;
         }
         Ok(())
     }
@@ -180,8 +240,8 @@ impl RowSearch {
         file: &TableFile<'_>,
         expected: &Names,
     ) -> Result<Names, TableError> {
-        let (filter, mut on_row) = (BTreeMap::new(), |_: u64| ());
-        let mut sink = RowHasher::new(expected, &filter, &mut on_row);
+        let (unfiltered, mut on_row) = (TestColumns::default(), |_: &Row| ());
+        let mut sink = RowHasher::new(expected, &unfiltered, &mut on_row);
         sink.rows_left = COLUMN_ROWS;
         sink.read(path, file)?;
 
@@ -194,11 +254,11 @@ fn fold(name: &str) -> String {
     fold_name(&ComposingNormalizer::new_nfc().normalize(name))
 }
 
-/// Hashes the `compared` columns of each row that passes `filter` and has a value.
+/// Hashes the `compared` columns of each row that has the values of the filter.
 struct RowHasher<'a> {
     compared: &'a Names,
-    filter: &'a BTreeMap<String, String>,
-    on_row: &'a mut dyn FnMut(u64),
+    settings: &'a TestColumns,
+    on_row: &'a mut dyn FnMut(&Row),
     rows_left: usize,
     columns: Vec<TableColumn>,
     row: Row,
@@ -207,11 +267,11 @@ struct RowHasher<'a> {
 impl<'a> RowHasher<'a> {
     fn new(
         compared: &'a Names,
-        filter: &'a BTreeMap<String, String>,
-        on_row: &'a mut dyn FnMut(u64),
+        settings: &'a TestColumns,
+        on_row: &'a mut dyn FnMut(&Row),
     ) -> Self {
         let (columns, row) = Default::default();
-        Self { compared, filter, on_row, rows_left: usize::MAX, columns, row }
+        Self { compared, settings, on_row, rows_left: usize::MAX, columns, row }
     }
 
     fn read(&mut self, path: &str, file: &TableFile<'_>) -> Result<(), TableError> {
@@ -225,6 +285,9 @@ struct TableColumn {
     name: String,
     /// The value that the filter asks for.
     required: Option<String>,
+    /// Where its paths start, if it names files.
+    folder: Option<String>,
+    is_split: bool,
 }
 
 #[derive(Default)]
@@ -234,20 +297,35 @@ struct Row {
     passed_filters: usize,
     /// Holds one value at a time.
     buffer: String,
+    /// The folder and the name of each file that it names.
+    files: Vec<(String, String)>,
+}
+
+impl Row {
+    /// Returns `None` if no compared column has a value.
+    fn key(&self) -> Option<u64> {
+        (self.hash != 0).then_some(self.hash)
+    }
+
+    fn first_path(&self) -> Option<String> {
+        resolve_path("", &self.files.first()?.1).inside_root()
+    }
 }
 
 impl RowSink for RowHasher<'_> {
     fn add_column(&mut self, column: Column<'_>) -> Result<bool, Stop> {
         let is_index = column.is_index || column.is_unnamed();
         let name = if is_index { String::new() } else { fold(column.name) };
-        let required = self.filter.get(column.name).map(|text| {
+        let required = self.settings.filter.get(column.name).map(|text| {
             let mut value = String::new();
             write_exact(Cell::new(CellKind::Quoted, text), None, &mut value);
             value
         });
 
-        let is_wanted = required.is_some() || self.compared.contains(&name);
-        self.columns.push(TableColumn { name, required });
+        let folder = self.settings.files.get(column.name.trim()).cloned();
+        let is_split = column.name.trim() == SPLIT;
+        let is_wanted = required.is_some() || folder.is_some() || self.compared.contains(&name);
+        self.columns.push(TableColumn { name, required, folder, is_split });
         Ok(is_wanted)
     }
 
@@ -258,6 +336,7 @@ impl RowSink for RowHasher<'_> {
 
     fn start_row(&mut self, _position: Position) -> Result<(), Stop> {
         (self.row.hash, self.row.passed_filters) = (0, 0);
+        self.row.files.clear();
         Ok(())
     }
 
@@ -266,6 +345,10 @@ impl RowSink for RowHasher<'_> {
         let row = &mut self.row;
         row.buffer.clear();
         let has_value = write_exact(cell, None, &mut row.buffer);
+        if has_value && let Some(folder) = &column.folder {
+            // A table from Windows has backslashes.
+            row.files.push((folder.clone(), cell.text.trim().replace('\\', "/")));
+        }
 
         if let Some(required) = &column.required {
             row.passed_filters += usize::from(*required == row.buffer);
@@ -279,10 +362,10 @@ impl RowSink for RowHasher<'_> {
     }
 
     fn end_row(&mut self) -> Result<(), Stop> {
-        // A table without such a column was selected by its name.
+        // A table without such a column is selected by its name or its paths.
         let filter_count = self.columns.iter().filter(|it| it.required.is_some()).count();
-        if self.row.hash != 0 && self.row.passed_filters == filter_count {
-            (self.on_row)(self.row.hash);
+        if self.row.passed_filters == filter_count {
+            (self.on_row)(&self.row);
         }
         self.rows_left = self.rows_left.checked_sub(1).ok_or(Stop)?;
         Ok(())
