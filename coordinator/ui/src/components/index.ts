@@ -16,3 +16,5 @@ export { SearchInput } from "./SearchInput";
 export { numberOrText, sortRows } from "./sorting";
 export { Chip, RunStateBadge, StateBadge, StateIcon, toneOf, type Tone } from "./StateBadge";
 export { Segmented, Tabs } from "./Tabs";
+export { Findings } from "./Findings";
+export { Message } from "./Message";
