@@ -80,6 +80,22 @@ fn pool_starts_one_host_across_a_kill_and_stops_it_once_it_is_idle() {
 }
 
 #[test]
+fn host_whose_agent_did_not_get_the_flags_is_stopped_once_it_is_idle() {
+    let cluster = Cluster::builder(BINARY).agents(0).start();
+    let hosts = cluster.folder("hosts");
+    let dir = hosts.join("agent");
+    let _sweep = ProcessSweeper::of(&dir);
+    let start = format!("exec {BINARY} agent --simulate-gpus 1 --cpus 1 --dir {}", dir.display());
+    let args = autoscale(&start, "touch stopped", &["--max", "1", "--idle", "3s"]);
+    let _autoscaler = cluster.cli_begun(&hosts, &args);
+    let run = submit(&cluster);
+    assert_eq!(cluster.wait_over(&run, TIMEOUT)["state"], "succeeded");
+
+    wait_for_output(&cluster, &["events"], "removed by pool auto");
+    assert!(hosts.join("stopped").exists());
+}
+
+#[test]
 fn agent_that_gets_sigterm_leaves_without_an_alarm() {
     let cluster = Cluster::builder(BINARY).agents(0).start();
     let hosts = cluster.folder("hosts");

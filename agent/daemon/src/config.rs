@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use runyard_devices::GpuPolicy;
@@ -106,8 +107,9 @@ pub struct AgentConfig {
     /// Cancel this when the host is about to shut down. The cluster drains the node, and the agent
     /// then exits.
     pub drain_and_exit: CancellationToken,
-    /// The agent cancels `drain_and_exit` itself after this long without workers. `None` stays.
-    pub leave_after: Option<Duration>,
+    /// The agent cancels `drain_and_exit` itself after this long without workers. If it is not set at
+    /// the start, the leader sets it for a pool's node.
+    pub leave_after: Arc<OnceLock<Duration>>,
     /// Cancel this if another agent follows at once. The agent stops at a moment when its gateway
     /// has no request in flight.
     pub restart: CancellationToken,
@@ -161,7 +163,7 @@ impl AgentConfig {
             environments: None,
             workers_cgroup: None,
             drain_and_exit: CancellationToken::new(),
-            leave_after: None,
+            leave_after: Arc::default(),
             restart: CancellationToken::new(),
             phase: watch::Sender::default(),
             log: AgentLogBuffer::default(),

@@ -189,7 +189,8 @@ pub async fn run(config: AgentConfig, stop: CancellationToken) -> Result<(), Age
         "leave",
         drain::stop_when_drained(
             config.drain_and_exit.clone(),
-            config.leave_after,
+            config.leave_after.clone(),
+            agent.client.connected.subscribe(),
             registry.clone(),
             stop.clone(),
         ),

@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use runyard_leader::logs;
+use runyard_leader::node_pool::idle_seconds;
 use runyard_leader::node_timeouts::HEARTBEAT_MS;
 use runyard_leader::reports::convert;
 use runyard_leader::session::check_may_open_session;
@@ -176,7 +177,7 @@ runyard_requests::grpc_service!(
             }
 
             if sender
-                .send(Box::new(welcome_message(&self.ctx.replicated, &self.ctx.identity, session)))
+                .send(Box::new(welcome_message(&self.ctx.replicated, &self.ctx.identity, &node, session)))
                 .await
                 .is_err()
             {
@@ -433,15 +434,18 @@ runyard_requests::grpc_service!(
 pub fn welcome_message(
     replicated: &ReplicatedState,
     cluster: &ClusterIdentity,
+    node: &NodeName,
     session: u64,
 ) -> ToAgent {
+    let state = &replicated.local_view().state;
     let welcome = Welcome {
         generation: cluster.generation,
         now_ms: wall_ms(),
         session: session.to_string(),
         heartbeat_ms: HEARTBEAT_MS,
-        addresses: cluster.cluster_addresses(&replicated.local_view().state),
+        addresses: cluster.cluster_addresses(state),
         accepts_repeated_hello: true,
+        leave_after_s: state.nodes.get(node).and_then(|node| idle_seconds(node)),
     };
     ToAgent { message: Some(to_agent::Message::Welcome(welcome)) }
 }

@@ -103,6 +103,7 @@ fn notify_agents(ctx: &ClusterContext) {
             let _ = session.sender.try_send(Box::new(welcome_message(
                 &ctx.replicated,
                 &ctx.identity,
+                node,
                 session.id,
             )));
         }

@@ -13,8 +13,16 @@ use serde::{Deserialize, Serialize};
 
 /// The label that has the autoscaler's name for a node's host.
 pub const HOST_LABEL: &str = "autoscale-host";
+/// The label that has the seconds for which a node stays without work.
+pub const IDLE_LABEL: &str = "autoscale-idle-seconds";
 /// The part of a node's lifetime that may have passed when it gets its first task.
 const JOIN_MS: u64 = 15_000;
+
+/// Returns how long a pool's node stays without work. Its token says so, because a user's start
+/// command may not pass on the agent's flags.
+pub fn idle_seconds(node: &entity::Node) -> Option<u64> {
+    node.join_binding.labels.get(IDLE_LABEL)?.parse().ok()
+}
 
 /// An autoscaler's last report.
 #[derive(Debug, Clone, Default)]

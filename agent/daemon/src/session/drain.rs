@@ -5,9 +5,10 @@
 //! in a manual drain. The agent keeps running until they have ended and the cluster has their
 //! results.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -26,15 +27,21 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// workers remain.
 pub(crate) async fn stop_when_drained(
     leave: CancellationToken,
-    leave_after: Option<Duration>,
+    leave_after: Arc<OnceLock<Duration>>,
+    mut connected: watch::Receiver<bool>,
     registry: Arc<WorkerRegistry>,
     stop: CancellationToken,
 ) {
-    if let Some(period) = leave_after {
-        leave.run_until_cancelled(wait_until_empty(&registry, period)).await;
-        leave.cancel();
-    }
-    leave.cancelled().await;
+    let idle = async {
+        // A session's welcome may set the period.
+        drop(connected.wait_for(|_| leave_after.get().is_some()).await);
+        match leave_after.get() {
+            Some(period) => wait_until_empty(&registry, *period).await,
+            None => std::future::pending().await,
+        }
+    };
+    leave.run_until_cancelled(idle).await;
+    leave.cancel();
     tracing::info!("host is shutting down; draining workers");
 
     wait_until_empty(&registry, QUIET_PERIOD).await;

@@ -238,6 +238,9 @@ impl CoordinatorSession {
         tracing::info!(session = welcome.session, "session opened");
         self.target.add_addresses(&welcome.addresses);
         self.save_addresses();
+        if let Some(seconds) = welcome.leave_after_s {
+            self.ctx.config.leave_after.get_or_init(|| Duration::from_secs(seconds));
+        }
         self.ctx.client.connected.send_replace(true);
 
         let interval = Duration::from_millis(welcome.heartbeat_ms.clamp(100, 60_000));

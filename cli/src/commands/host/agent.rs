@@ -332,7 +332,9 @@ fn build_config(args: AgentRunArgs) -> Result<AgentConfig> {
     config.networks = args.networks;
     config.address = args.advertise;
     config.available_until_ms = args.until.map_or(0, |seconds| seconds.saturating_mul(1_000));
-    config.leave_after = args.leave_after;
+    if let Some(period) = args.leave_after {
+        config.leave_after.get_or_init(|| period);
+    }
     args.gateway.apply(&mut config)?;
     config.metrics = args.metrics;
     config.gpu_check_interval = args.gpu_checks.0;

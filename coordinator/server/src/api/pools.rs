@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use runyard_leader::node_pool::{HOST_LABEL, NodePool};
+use runyard_leader::node_pool::{HOST_LABEL, IDLE_LABEL, NodePool};
 use runyard_leader::scheduling::pools::{decide, is_connected, nodes_by_host, observe_hosts};
 use runyard_proto::v1::{
     ChangePoolRequest, ChangePoolResponse, PoolToken, ReportPoolRequest, ReportPoolResponse,
@@ -106,7 +106,7 @@ pub(super) async fn change(
     request: Request<ChangePoolRequest>,
 ) -> Result<ChangePoolResponse, Status> {
     let pool = authenticate(ctx, &request, request.get_ref().token.as_ref())?.name;
-    let ChangePoolRequest { enrol, remove, .. } = request.get_ref();
+    let ChangePoolRequest { enrol, remove, idle_s, .. } = request.get_ref();
     if enrol.len() + remove.len() > HOSTS_MAX {
         return Err(too_large());
     }
@@ -120,7 +120,7 @@ pub(super) async fn change(
 
     let mut response = ChangePoolResponse::default();
     for host in enrol {
-        response.join_tokens.push(create_join_token(ctx, &pool, host).await?);
+        response.join_tokens.push(create_join_token(ctx, &pool, host, *idle_s).await?);
     }
     for host in remove {
         if remove_host(ctx, &pool, host).await? {
@@ -137,7 +137,12 @@ fn binding(pool: &str, host: &str) -> JoinBinding {
     JoinBinding { labels, ..JoinBinding::default() }
 }
 
-async fn create_join_token(ctx: &ServerContext, pool: &str, host: &str) -> Result<String, Status> {
+async fn create_join_token(
+    ctx: &ServerContext,
+    pool: &str,
+    host: &str,
+    idle_s: u64,
+) -> Result<String, Status> {
     let token = JoinToken::generate(ctx.identity.authorities().current.pin());
     let id = token.id.as_str().to_owned();
     let create = Command::CreateToken(CreateToken {
@@ -148,7 +153,9 @@ async fn create_join_token(ctx: &ServerContext, pool: &str, host: &str) -> Resul
         ttl: Some(DurationMs(AGENT_JOIN_TTL_MS_MAX)),
         principal: format!("pool {pool}"),
     });
-    let bind = Command::BindToken(BindToken { id, binding: binding(pool, host) });
+    let mut binding = binding(pool, host);
+    binding.labels.insert(IDLE_LABEL.to_owned(), idle_s.to_string());
+    let bind = Command::BindToken(BindToken { id, binding });
     for applied in ctx.replicated.propose_all(vec![create, bind]).await.map_err(proposal_status)? {
         applied.outcome.map_err(|refusal| refusal_status(&refusal))?;
     }
@@ -163,7 +170,8 @@ async fn remove_host(ctx: &ServerContext, pool: &str, host: &str) -> Result<bool
     let binding = binding(pool, host);
     let mut commands = Vec::new();
     for token in view.state.tokens.values() {
-        if token.binding == binding && !token.used && !token.revoked {
+        let has_label = |(key, value)| token.binding.labels.get(key) == Some(value);
+        if binding.labels.iter().all(has_label) && !token.used && !token.revoked {
             let (id, principal) = (token.id.clone(), principal.clone());
             commands.push(Command::RevokeToken(RevokeToken { id, principal }));
         }

@@ -88,7 +88,8 @@ pub(super) async fn run(args: &Args, env: &CommandContext) -> Result<ExitOutcome
     let settings = args.sbatch.iter().chain(&args.start).chain(&args.agent_flags);
     record.adopt_settings(settings.cloned().collect());
 
-    let mut agent_flags = vec![format!("--leave-after={}s", args.idle.as_secs().max(1))];
+    let idle_s = args.idle.as_secs().max(1);
+    let mut agent_flags = vec![format!("--leave-after={idle_s}s")];
     let user_flags = args.agent_flags.iter().flat_map(|flags| flags.split_whitespace());
     agent_flags.extend(user_flags.map(str::to_owned));
     let provider = match args.start.clone().zip(args.stop.clone()) {
@@ -100,7 +101,7 @@ pub(super) async fn run(args: &Args, env: &CommandContext) -> Result<ExitOutcome
     Box::pin(record.credential.ensure(env, name)).await?;
 
     let mut autoscaler =
-        Autoscaler::new(env, name, args.max, args.join_timeout, (folder, record), provider);
+        Autoscaler::new(env, name, args.max, args.join_timeout, idle_s, (folder, record), provider);
     // Cancel-safe: every step is recorded before it is taken.
     let finished = tokio::select! {
         result = Box::pin(autoscaler.run()) => Some(result),

@@ -27,6 +27,7 @@ pub(super) struct Autoscaler<'a> {
     name: &'a str,
     max_nodes: u32,
     join_timeout_ms: u64,
+    idle_s: u64,
     folder: PoolFolder,
     record: PoolRecord,
     /// What was last written to the folder.
@@ -41,6 +42,7 @@ impl<'a> Autoscaler<'a> {
         name: &'a str,
         max_nodes: u32,
         join_timeout: Duration,
+        idle_s: u64,
         (folder, record): (PoolFolder, PoolRecord),
         provider: Provider,
     ) -> Self {
@@ -51,6 +53,7 @@ impl<'a> Autoscaler<'a> {
             name,
             max_nodes,
             join_timeout_ms,
+            idle_s,
             folder,
             record,
             saved,
@@ -236,7 +239,8 @@ impl<'a> Autoscaler<'a> {
         let client = self.client.as_ref().ok_or_else(|| CliError::failed("not connected"))?;
         let token = self.record.credential.to_message();
         let mut fleet = client.fleet();
-        request_once(fleet.change_pool(v1::ChangePoolRequest { token, enrol, remove })).await
+        let request = v1::ChangePoolRequest { token, enrol, remove, idle_s: self.idle_s };
+        request_once(fleet.change_pool(request)).await
     }
 
     fn save(&mut self) -> Result<()> {
