@@ -14,7 +14,7 @@ use std::sync::Arc;
 use runyard_capture::JoinReport;
 pub use runyard_capture_job::SKIP_REASONS as JOB_SKIP_REASONS;
 use runyard_leader::requeue::Requeue;
-use runyard_replication::ProposalError;
+use runyard_replication::{ProposalError, StateView};
 use runyard_requests::grpc_status::{proposal_status, unexpected_reply};
 use runyard_state::entity::{Capture, Dataset};
 use runyard_state::{Command, CommandError, CommandReply, State};
@@ -25,41 +25,48 @@ use tonic::Status;
 pub use self::dispatch::missing_agent;
 pub use self::next_version::LabelTable;
 use self::next_version::{BATCH_BYTES_MAX, Findings, VersionBasis, batch, next_version};
-use crate::RETRY_INTERVAL;
 use crate::capture_writer::CaptureKey;
 use crate::context::ControllerContext;
+use crate::{RETRY_INTERVAL, slow_steps};
 
 /// How often a version is made again because the settings or the dataset changed meanwhile.
 const CONFLICTS_MAX: u32 = 3;
+/// Number of [slots](slow_steps::run) for versions.
+const VERSION_SLOTS: usize = 1;
 
 pub(crate) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
-    let view = ctx.replicated.local_view();
-    let (elapsed, now) = (ctx.replicated.elapsed(&view.state), TimestampMs(wall_ms()));
-    let captures = &view.state.captures;
-    let due: Vec<CaptureKey> = captures
-        .iter()
-        .filter(|(_, capture)| is_due(&view.state, capture, elapsed, now))
-        .map(|(key, _)| key.clone())
-        .collect();
-    let has_timers =
-        captures.values().any(|it| !it.pending.is_empty() || it.waiting_labels.is_some());
-    let requeue = if has_timers || !due.is_empty() {
-        Requeue::After(RETRY_INTERVAL)
-    } else {
-        Requeue::OnChange
+    let ctx = &ctx;
+    let due = move |state: &State| {
+        let mut due = due_captures(ctx, state);
+        ctx.capture_writer.retain_failures(&due);
+        due.retain(|key| !ctx.capture_writer.has_just_failed(key));
+        due
     };
-    drop(view);
-
-    ctx.capture_writer.retain_failures(&due);
-    for key in due.iter().filter(|key| !ctx.capture_writer.has_just_failed(key)) {
+    let step = move |_: Arc<StateView>, key: CaptureKey| async move {
         let no_labels = None;
-        let failure = commit(&ctx, key, no_labels).await.err();
+        let failure = Box::pin(commit(ctx, &key, no_labels)).await.err();
         if let Some(error) = &failure {
             tracing::warn!(dataset = %key.1, %error, "failed to add captured rows; will retry");
         }
-        ctx.capture_writer.set_failure(key, failure.map(|error| error.message().to_owned()));
-    }
-    Ok(requeue)
+        ctx.capture_writer.set_failure(&key, failure.map(|error| error.message().to_owned()));
+        Requeue::OnChange
+    };
+    slow_steps::run(&ctx.replicated, VERSION_SLOTS, due, step).await;
+
+    let view = ctx.replicated.local_view();
+    let mut captures = view.state.captures.values();
+    let has_timers = captures.any(|it| !it.pending.is_empty() || it.waiting_labels.is_some());
+    Ok(if has_timers || !due_captures(ctx, &view.state).is_empty() {
+        Requeue::After(RETRY_INTERVAL)
+    } else {
+        Requeue::OnChange
+    })
+}
+
+fn due_captures(ctx: &ControllerContext, state: &State) -> Vec<CaptureKey> {
+    let (elapsed, now) = (ctx.replicated.elapsed(state), TimestampMs(wall_ms()));
+    let due = state.captures.iter().filter(|(_, capture)| is_due(state, capture, elapsed, now));
+    due.map(|(key, _)| key.clone()).collect()
 }
 
 /// Returns whether a period has ended, much is pending, or rows or waiting labels have expired.
@@ -86,7 +93,7 @@ pub async fn commit(
     key: &CaptureKey,
     labels: Option<Arc<LabelTable>>,
 ) -> Result<(u64, Option<JoinReport>), Status> {
-    let _turn = ctx.capture_writer.take_turn().await;
+    let _turn = ctx.capture_writer.take_turn(&key.0).await;
     // Protects the new files from garbage collection until the state refers to them.
     let _guard = ctx.store.guard_against_collection();
     // The segments that precede the labels. Later ones must not delay them for ever.

@@ -23,8 +23,8 @@ pub(crate) struct CaptureWarnings {
 
 #[derive(Debug, Default)]
 pub struct CaptureWriter {
-    /// One version is made at a time, which bounds the memory.
-    turn: Arc<tokio::sync::Mutex<()>>,
+    /// A project makes one version at a time. The controller's slots and `label_table` bound the total.
+    turns: Mutex<BTreeMap<ProjectName, Arc<tokio::sync::Mutex<()>>>>,
     /// One table of labels is in memory at a time.
     label_table: tokio::sync::Mutex<()>,
     /// When and why the last try failed, for each dataset that is still due for a version.
@@ -33,9 +33,13 @@ pub struct CaptureWriter {
 }
 
 impl CaptureWriter {
-    /// Waits until no other version is being made.
-    pub(crate) async fn take_turn(&self) -> OwnedMutexGuard<()> {
-        Arc::clone(&self.turn).lock_owned().await
+    /// Waits until no other version of `project` is being made.
+    pub(crate) async fn take_turn(&self, project: &ProjectName) -> OwnedMutexGuard<()> {
+        let turn = {
+            let mut turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
+            Arc::clone(turns.entry(project.clone()).or_default())
+        };
+        turn.lock_owned().await
     }
 
     /// Waits until no other table of labels is being received or joined.

@@ -56,13 +56,12 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Starts all controllers.
 pub fn start(ctx: &ControllerContext, tracker: &TaskTracker, stop: &CancellationToken) {
     let ms = Duration::from_millis;
-    let controllers: [(&'static str, Duration, ReconcileFn); 14] = [
+    let controllers: [(&'static str, Duration, ReconcileFn); 13] = [
         ("resolve", ms(2), |ctx| Box::pin(resolve::pass(ctx))),
         ("place", ms(3), |ctx| Box::pin(placement::pass(ctx))),
         ("gate", ms(20), |ctx| Box::pin(gate::pass(ctx))),
         ("sweep", ms(20), |ctx| Box::pin(sweep::pass(ctx))),
         ("deploy", ms(20), |ctx| Box::pin(deploy::pass(ctx))),
-        ("capture", ms(100), |ctx| Box::pin(capture::pass(ctx))),
         ("new-rows", ms(250), |ctx| Box::pin(new_rows::pass(ctx))),
         ("liveness", ms(250), |ctx| Box::pin(liveness::pass(ctx))),
         ("lost-logs", ms(250), |ctx| Box::pin(liveness::close_lost_logs(ctx))),
@@ -73,10 +72,12 @@ pub fn start(ctx: &ControllerContext, tracker: &TaskTracker, stop: &Cancellation
         ("sealing", ms(1_000), |ctx| Box::pin(reencrypt::pass(ctx))),
     ];
     for (name, min_interval, reconcile) in controllers {
-        let run =
-            tracker.track_future(run(name, min_interval, reconcile, ctx.clone(), stop.clone()));
-        drop(task::spawn(name, run));
+        let passes = run(name, min_interval, reconcile, Guarded::Pass, ctx.clone(), stop.clone());
+        drop(task::spawn(name, tracker.track_future(passes)));
     }
+    let reconcile: ReconcileFn = |ctx| Box::pin(capture::pass(ctx));
+    let captures = run("capture", ms(100), reconcile, Guarded::Steps, ctx.clone(), stop.clone());
+    drop(task::spawn("capture", tracker.track_future(captures)));
 
     let lookups = input_lookup::run(ctx.input_lookup_context(), stop.clone());
     drop(task::spawn("surveys", tracker.track_future(lookups)));
@@ -112,12 +113,21 @@ type ReconcileFn =
         ControllerContext,
     ) -> std::pin::Pin<Box<dyn Future<Output = Result<Requeue, tonic::Status>> + Send>>;
 
+/// What holds a guard against garbage collection.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Guarded {
+    Pass,
+    /// Each step takes its own, because a pass never ends while its steps keep overlapping.
+    Steps,
+}
+
 /// Runs a controller's passes. A change after an idle period triggers a pass immediately.
 /// Consecutive passes start at least `min_interval` apart, so that a burst of changes costs one pass.
 async fn run(
     name: &'static str,
     min_interval: Duration,
     reconcile: ReconcileFn,
+    guarded: Guarded,
     ctx: ControllerContext,
     stop: CancellationToken,
 ) {
@@ -130,7 +140,7 @@ async fn run(
 
         // Protect from garbage collection the blobs that the pass may start to reference, such as a
         // cached result, a gate's record or an archive segment.
-        let guard = ctx.store.guard_against_collection();
+        let guard = (guarded == Guarded::Pass).then(|| ctx.store.guard_against_collection());
         let pass = tokio::select! {
             // Cancel-safe: the next leader repeats the pass, and a cancelled pass leaves only what
             // a crashed leader would. It awaits proposals, which commit or fail on their own;

@@ -23,7 +23,7 @@ const SLOT_TIME_MAX: Duration = Duration::from_secs(300);
 pub(crate) async fn run<K: Clone + Ord, F: Future<Output = Requeue>>(
     replicated: &ReplicatedState,
     slots: usize,
-    due: fn(&State) -> Vec<(ProjectName, K)>,
+    due: impl Fn(&State) -> Vec<(ProjectName, K)>,
     step: impl Fn(Arc<StateView>, (ProjectName, K)) -> F,
 ) -> Requeue {
     let mut changes = replicated.watch();
@@ -51,12 +51,19 @@ pub(crate) async fn run<K: Clone + Ord, F: Future<Output = Requeue>>(
             // New steps may have appeared, or waiting ones may now be ready.
             () = wait_for_change(&mut changes), if !steps.is_empty() => {
                 view = replicated.local_view();
-                waiting = due(&view.state);
+                waiting = in_arrival_order(&waiting, due(&view.state));
                 waiting.retain(|key| !in_progress.contains_key(key));
             }
             else => return requeue,
         }
     }
+}
+
+/// Returns `due` with the keys of `waiting` first, so that steps that are soon due again starve no other.
+fn in_arrival_order<K: Ord>(waiting: &[K], mut due: Vec<K>) -> Vec<K> {
+    let positions: BTreeMap<&K, usize> = waiting.iter().zip(0..).collect();
+    due.sort_by_key(|key| positions.get(key).copied().unwrap_or(usize::MAX));
+    due
 }
 
 /// Removes the step that may start now. The projects without a step in progress come first.
@@ -86,6 +93,11 @@ async fn wait_for_change(changes: &mut watch::Receiver<u64>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn step_that_is_due_again_goes_behind_those_that_wait() {
+        assert_eq!(in_arrival_order(&[4, 9, 3], vec![1, 2, 3, 4]), [4, 3, 1, 2]);
+    }
 
     #[test]
     fn project_that_fills_the_slots_does_not_hold_up_another() {

@@ -7,7 +7,7 @@ use runyard_testkit::scaled_timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::testing::TestPeer;
-use crate::{RETRY_INTERVAL, ReconcileFn, run};
+use crate::{Guarded, RETRY_INTERVAL, ReconcileFn, run};
 
 #[tokio::test]
 async fn controller_pass_is_retried_after_panic() {
@@ -20,7 +20,8 @@ async fn controller_pass_is_retried_after_panic() {
         })
     };
     let stop = CancellationToken::new();
-    let passes = run("broken", RETRY_INTERVAL, breaks_once, stage.ctx.clone(), stop.clone());
+    let passes =
+        run("broken", RETRY_INTERVAL, breaks_once, Guarded::Pass, stage.ctx.clone(), stop.clone());
     let second = async {
         while PASSES.load(Ordering::Relaxed) < 2 {
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -45,7 +46,8 @@ async fn f12_controller_pass_is_cancelled_on_leadership_loss() {
         })
     };
     let stop = CancellationToken::new();
-    let passes = run("endless", RETRY_INTERVAL, endless, stage.ctx.clone(), stop.clone());
+    let passes =
+        run("endless", RETRY_INTERVAL, endless, Guarded::Pass, stage.ctx.clone(), stop.clone());
     let deposed = async { tokio::join!(passes, async { stop.cancel() }) };
     tokio::time::timeout(scaled_timeout(Duration::from_secs(20)), deposed)
         .await

@@ -2,6 +2,7 @@
 
 mod agents;
 
+use futures::FutureExt as _;
 use runyard_agents::capture_upload::receive;
 use runyard_capture::record::{LabelRecord, LabelTarget, Record, RequestRecord, append_record};
 use runyard_capture::{RECENT_FILE, TableFile, count_rows, file_span};
@@ -459,4 +460,15 @@ async fn backfilled_file_is_late_until_matching_labels_or_an_empty_table_come() 
     fixture.upload(4, &[request("newer", 60)]).await;
     assert_eq!(after(table(&[("unknown", "1")])).await, Some((50, 1)));
     assert!(matches!(after(table(&[])).await, Some((51.., 0))));
+}
+
+#[tokio::test]
+async fn version_does_not_wait_for_that_of_another_project() {
+    let fixture = Fixture::start(|_| {}).await;
+    let writer = &fixture.0.ctx.capture_writer;
+    let (own, lab) = (key().0, ProjectName::new("lab").expect("a name"));
+    let _other_turn = writer.take_turn(&lab).await;
+
+    let _turn = writer.take_turn(&own).now_or_never().expect("the project has no other version");
+    assert!(writer.take_turn(&own).now_or_never().is_none());
 }

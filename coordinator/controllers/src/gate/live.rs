@@ -23,10 +23,12 @@ mod used_fields;
 
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::FutureExt as _;
-use runyard_replication::ProposalError;
+use runyard_leader::requeue::Requeue;
+use runyard_replication::{ProposalError, StateView};
 use runyard_requests::grpc_status::proposal_status;
 use runyard_state::entity::Deployment;
 use runyard_state::{Command, RevisionUpdate, State, UpdateRevision};
@@ -38,29 +40,42 @@ use tonic::Status;
 
 pub(super) use self::child::run_job;
 use self::look::{Look, LookMemory};
-use crate::RETRY_INTERVAL;
 use crate::context::ControllerContext;
+use crate::{RETRY_INTERVAL, slow_steps};
 
-/// The least pause between two passes.
-const PAUSE_MIN: Duration = Duration::from_millis(200);
-/// The pause is as long as the pass was, up to this, so that looks cannot keep a core busy.
-const PAUSE_MAX: Duration = Duration::from_secs(60);
+/// The pause between two passes.
+const PASS_PAUSE: Duration = Duration::from_millis(200);
+/// A look keeps its slot for as long again as it took, up to this, so that it cannot keep a core busy.
+const REST_MAX: Duration = Duration::from_secs(60);
+/// Number of [slots](slow_steps::run) for looks.
+const LOOK_SLOTS: usize = 1;
+
+type DeploymentKey = (ProjectName, DeploymentName);
+
+/// The memories of the deployments that have no look in progress.
+#[derive(Default)]
+struct LookMemories(Mutex<BTreeMap<DeploymentKey, LookMemory>>);
+
+impl LookMemories {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<DeploymentKey, LookMemory>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
 
 /// Looks at the deployments that capture traffic, until `stop` is cancelled.
 pub(crate) async fn run(ctx: ControllerContext, stop: CancellationToken) {
+    let memories = LookMemories::default();
     let passes = async {
         let mut changes = ctx.replicated.watch();
-        let mut memories = BTreeMap::new();
         loop {
             changes.mark_unchanged();
-            let started_at = Instant::now();
-            if pass(&ctx, &mut memories).await {
-                tokio::time::sleep(started_at.elapsed().clamp(PAUSE_MIN, PAUSE_MAX)).await;
+            if let Requeue::After(delay) = pass(&ctx, &memories).await {
+                tokio::time::sleep(delay).await;
+            } else {
+                tokio::time::sleep(PASS_PAUSE).await;
                 if changes.changed().await.is_err() {
                     return;
                 }
-            } else {
-                tokio::time::sleep(started_at.elapsed().clamp(RETRY_INTERVAL, PAUSE_MAX)).await;
             }
         }
     };
@@ -68,36 +83,44 @@ pub(crate) async fn run(ctx: ControllerContext, stop: CancellationToken) {
     stop.run_until_cancelled(passes).await;
 }
 
-/// Returns whether nothing waits or has to be retried.
-async fn pass(
-    ctx: &ControllerContext,
-    memories: &mut BTreeMap<(ProjectName, DeploymentName), LookMemory>,
-) -> bool {
-    let due: Vec<(ProjectName, DeploymentName)> = {
-        let view = ctx.replicated.local_view();
-        let state = &view.state;
+async fn pass(ctx: &ControllerContext, memories: &LookMemories) -> Requeue {
+    let due = move |state: &State| -> Vec<DeploymentKey> {
+        let mut memories = memories.lock();
         memories.retain(|(project, name), _| state.recording_capture(project, name).is_some());
         let due = state.deployments.iter().filter(|(_, deployment)| is_due(state, deployment));
         due.map(|(key, _)| key.clone()).collect()
     };
+    let step = move |_: Arc<StateView>, key: DeploymentKey| async move {
+        let mut memory = memories.lock().remove(&key).unwrap_or_default();
+        let requeue = Box::pin(look_and_rest(ctx, &key, &mut memory)).await;
+        memories.lock().insert(key, memory);
+        requeue
+    };
+    slow_steps::run(&ctx.replicated, LOOK_SLOTS, due, step).await
+}
 
-    let mut is_done = true;
-    for key in due {
-        let memory = memories.entry(key.clone()).or_default();
-        let is_storing = is_storing_table(ctx, &key);
-        if memory.table_wait.holds_back(is_storing, Instant::now()) {
-            is_done = false;
-            continue;
-        }
-        let error = match AssertUnwindSafe(update(ctx, &key, memory)).catch_unwind().await {
-            Ok(Ok(())) => continue,
-            Ok(Err(status)) => status.message().to_owned(),
-            Err(panic) => task::panic_text(&*panic).to_string(),
-        };
-        tracing::warn!(deployment = %key.1, error, "failed to compute live quality; will retry");
-        is_done = false;
+async fn look_and_rest(
+    ctx: &ControllerContext,
+    key: &DeploymentKey,
+    memory: &mut LookMemory,
+) -> Requeue {
+    let started_at = Instant::now();
+    if memory.table_wait.holds_back(is_storing_table(ctx, key), started_at) {
+        return Requeue::After(RETRY_INTERVAL);
     }
-    is_done
+
+    let error = match AssertUnwindSafe(update(ctx, key, memory)).catch_unwind().await {
+        Ok(Ok(())) => None,
+        Ok(Err(status)) => Some(status.message().to_owned()),
+        Err(panic) => Some(task::panic_text(&*panic).to_string()),
+    };
+    let Some(error) = error else {
+        tokio::time::sleep(started_at.elapsed().min(REST_MAX)).await;
+        return Requeue::OnChange;
+    };
+    tracing::warn!(deployment = %key.1, error, "failed to compute live quality; will retry");
+    tokio::time::sleep(started_at.elapsed().clamp(RETRY_INTERVAL, REST_MAX)).await;
+    Requeue::After(RETRY_INTERVAL)
 }
 
 fn is_due(state: &State, deployment: &Deployment) -> bool {
@@ -106,10 +129,7 @@ fn is_due(state: &State, deployment: &Deployment) -> bool {
 }
 
 /// Returns whether a table of predictions is becoming rows, and that has not failed.
-fn is_storing_table(
-    ctx: &ControllerContext,
-    (project, name): &(ProjectName, DeploymentName),
-) -> bool {
+fn is_storing_table(ctx: &ControllerContext, (project, name): &DeploymentKey) -> bool {
     let view = ctx.replicated.local_view();
     view.state.recording_capture(project, name).is_some_and(|capture| {
         let key = (project.clone(), capture.settings.to.clone());
@@ -120,7 +140,7 @@ fn is_storing_table(
 /// Records a new look, or forgets the last one if traffic is no longer watched.
 async fn update(
     ctx: &ControllerContext,
-    (project, name): &(ProjectName, DeploymentName),
+    (project, name): &DeploymentKey,
     memory: &mut LookMemory,
 ) -> Result<(), Status> {
     // Covers the version that is read, and the new blobs until they are committed.
