@@ -9,7 +9,7 @@ use runyard_text::decode_text;
 use crate::error::ExamplesError;
 use crate::example::{Example, LABEL, Value};
 use crate::left_out::{self, has_extension};
-use crate::metadata::{self, Metadata};
+use crate::metadata::{self, METADATA_NAMES, Metadata, base_name};
 use crate::reader::{ExampleReader, Visitor};
 use crate::yolo;
 
@@ -34,7 +34,8 @@ pub(crate) fn read(
     // As in torchvision's and Hugging Face's loaders, annotations beside the media are no examples.
     let has_media = files.iter().any(|name| is_media(name));
     let is_example = |name: &String| {
-        if listed.is_empty() { !has_media || is_media(name) } else { listed.contains_key(name) }
+        let is_data = is_media(name) || !has_media && !METADATA_NAMES.contains(&base_name(name));
+        if listed.is_empty() { is_data } else { listed.contains_key(name) }
     };
     let (names, mut others): (Vec<_>, Vec<_>) =
         files.into_iter().filter(|name| !tables.contains(name)).partition(is_example);

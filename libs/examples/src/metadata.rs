@@ -33,7 +33,10 @@ pub(crate) fn read(
 ) -> Result<Metadata, ExamplesError> {
     let from = &reader.examples.from;
     let mut metadata = Metadata::default();
-    let base_names: BTreeSet<&str> = names.iter().map(|name| base_name(name)).collect();
+    let mut base_names: BTreeSet<&str> = names.iter().map(|name| base_name(name)).collect();
+    // An ID is often a file's name without the extension. A number alone may be anything.
+    let stems = names.iter().filter_map(|name| Some(base_name(name).rsplit_once('.')?.0));
+    base_names.extend(stems.filter(|stem| stem.contains(char::is_alphabetic)));
     for table in names {
         let (folder, name) = table.rsplit_once('/').unwrap_or(("", table));
         if !METADATA_NAMES.contains(&name) {
@@ -113,7 +116,7 @@ pub(crate) fn read(
     Ok(metadata)
 }
 
-fn base_name(path: &str) -> &str {
+pub(crate) fn base_name(path: &str) -> &str {
     path.rsplit(['/', '\\']).next().unwrap_or(path)
 }
 

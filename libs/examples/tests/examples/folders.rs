@@ -155,6 +155,16 @@ fn metadata_file_has_the_labels_in_place_of_the_subfolders() {
 }
 
 #[test]
+fn metadata_without_file_name_is_no_example_and_may_not_name_examples_by_their_stems() {
+    let outcome = |table| {
+        let files = [("v/metadata.csv", table), ("v/a/doc1.txt", "x"), ("v/b/2.txt", "y")];
+        Project::new(&files, "from: v, metric: accuracy").predict("1")
+    };
+    assert_eq!(outcome("source,pages\na,2\n").expect("succeeds").column("y_true"), ["a", "b"]);
+    assert_refused(outcome("id,topic\ndoc1,sport\n"), "its columns are id, topic");
+}
+
+#[test]
 fn leaving_out_over_one_percent_is_refused_except_for_sidecars() {
     let outcome = |image_count: usize, others: &[&str]| {
         let mut project = Project::new(&named(others), "from: v, metric: accuracy");
