@@ -9,6 +9,7 @@ mod drift;
 mod files;
 mod json_rows;
 mod profile;
+mod splits;
 mod summary;
 mod value;
 mod wording;
@@ -24,5 +25,6 @@ pub use drift::{
 pub use files::{DataFile, list_data_files};
 pub use json_rows::{JsonRows, JsonTable, cell_json, read_json_rows, read_tables};
 pub use runyard_pipeline::ColumnType;
+pub use splits::{SPLIT_COLUMN, splits_by_path, tables_of_other_splits, wanted_split};
 pub use summary::{ColumnSummary, FileSummary, TableSummary, summarize, summarize_bytes};
 pub use value::Value;

@@ -27,6 +27,6 @@ pub use folder::is_media;
 pub use job::{EXAMPLES_VARIABLE, ExamplesJob, JobFolders, runner_digest};
 pub use metadata::METADATA_NAMES;
 pub use reader::ExampleReader;
+pub use runyard_checks::SPLIT_COLUMN;
 pub use table::chat::{LAST_MESSAGE, ends_with_answer};
 pub use table::column_list;
-pub use table::files::SPLIT_COLUMN;

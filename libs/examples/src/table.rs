@@ -6,10 +6,11 @@ pub(crate) mod rows;
 
 use std::collections::{BTreeMap, HashMap};
 
+use runyard_checks::{SPLIT_COLUMN, splits_by_path, wanted_split};
 use runyard_pipeline::{ExampleColumns, ExampleId};
-use runyard_tables::{CellBuffer, CellKind, Json, Splits, quote_cell, split_of_name};
+use runyard_tables::{CellBuffer, CellKind, Json, quote_cell};
 
-use self::files::{SPLIT_COLUMN, SplitColumn, wanted_split};
+use self::files::SplitColumn;
 use self::rows::{RawCell, read_rows};
 use crate::error::ExamplesError;
 use crate::example::{Example, Value};
@@ -83,17 +84,14 @@ pub(crate) fn read(
         "remove it, or write it as CSV, JSON Lines or Parquet, plain or with gzip or zstd",
     )?;
 
-    // A row's split is in its column `split`, or else in its table's name, or else in its file's path.
     let from = &reader.examples.from;
     let paths: Vec<&str> = paths.iter().map(String::as_str).collect();
-    let is_split_known = table.facts.contains_key(SPLIT_COLUMN)
-        || files.iter().all(|(file, _)| split_of_name(&file.name).is_some());
-    let by_path =
-        Splits::of_files(&paths).filter(|it| !is_split_known && !it.may_be_classes(&paths));
+    let names = Vec::from_iter(files.iter().map(|(file, _)| file.name.as_str()));
+    let by_path = splits_by_path(table.facts.contains_key(SPLIT_COLUMN), &names, &paths);
     if by_path.is_some() && named_split.is_none() {
         return Err(ExamplesError::table_of_splits(from, by_path.as_ref()));
     }
-    let wanted = by_path.zip(named_split.and_then(|value| wanted_split(value)));
+    let wanted = by_path.zip(wanted_split(&settings.filter));
     let mut by_columns = settings.clone();
     if wanted.is_some() {
         by_columns.filter.remove(SPLIT_COLUMN);

@@ -6,13 +6,14 @@ use std::path::{Path, PathBuf};
 use md5::{Digest as _, Md5};
 use runyard_blobs::BlobStore;
 use runyard_blobs::tree::FileEntry;
+use runyard_checks::tables_of_other_splits;
 use runyard_leader::content_key::test_file_patterns;
 use runyard_leader::preparation::pinned_objects;
 use runyard_leader::stage_spec::include_patterns;
 use runyard_pipeline::{ExampleLayout, IncludeFilter, Input, Stage};
 use runyard_state::State;
 use runyard_state::entity::{ResolvedSource, Run, TaskState};
-use runyard_tables::{Splits, TableFormat, split_of_name};
+use runyard_tables::TableFormat;
 use runyard_types::{Digest, OpenedFiles, StageName};
 use serde::{Deserialize, Serialize};
 
@@ -285,10 +286,9 @@ impl Lister<'_> {
         };
         files.retain(|key, file| from.is_some() || may_be_test(key, file));
         test.extend(files);
-        if let Some(ExampleLayout::Rows(columns)) = layout
-            && let Some(split) = columns.filter.get("split")
-        {
-            let others = tables_of_other_splits(test.keys().map(|(at, _)| at.as_str()), split);
+        if let Some(ExampleLayout::Rows(columns)) = layout {
+            let others =
+                tables_of_other_splits(test.keys().map(|(at, _)| at.as_str()), &columns.filter);
             test.retain(|(at, _), _| !others.contains(at));
         }
         (test, with_lenders(inputs.run, sources.into_iter()))
@@ -355,18 +355,6 @@ impl Lister<'_> {
     }
 }
 
-/// Returns the tables that `where: { split }` leaves out by their names.
-fn tables_of_other_splits<'a>(
-    locations: impl Iterator<Item = &'a str>,
-    split: &str,
-) -> BTreeSet<String> {
-    let tables: Vec<&str> = locations.filter(|it| TableFormat::of_path(it).is_some()).collect();
-    let (Some(splits), Some(wanted)) = (Splits::of_tables(&tables), split_of_name(split)) else {
-        return BTreeSet::new();
-    };
-    tables.into_iter().filter(|it| splits.split_of(it) != Some(wanted)).map(str::to_owned).collect()
-}
-
 fn locate<'a>(source: &str, files: impl Iterator<Item = &'a FileEntry>) -> LocatedFiles {
     let located =
         |file: &FileEntry| ((location(source, file.path.as_str()), file.chunks.id), file.clone());
@@ -390,16 +378,6 @@ fn location(source: &str, path: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn tables_of_other_splits_are_not_the_test() {
-        let others = |locations: &str| tables_of_other_splits(locations.split(' '), "test");
-        assert_eq!(
-            others("d/test-0.csv d/train-0.csv d/1.jpg"),
-            ["d/train-0.csv".to_owned()].into()
-        );
-        assert!(others("d/all.csv").is_empty());
-    }
 
     #[test]
     fn file_has_one_location_through_every_source() {

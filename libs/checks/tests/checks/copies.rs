@@ -144,4 +144,6 @@ fn paths_select_the_rows_and_files_of_a_table_without_a_split() {
     assert_eq!(named("test.csv", list(59..61).1), ["root/test/59.jpg", "root/train/60.jpg"]);
     let with_column = b"file,split\ntest/1.jpg,train\ntrain/2.jpg,test\n".to_vec();
     assert_eq!(named("all.csv", with_column), ["root/train/2.jpg"]);
+    let padded = b"file, split\n1.jpg, train\n2.jpg, test\n".to_vec();
+    assert_eq!(named("all.csv", padded), ["root/2.jpg"]);
 }

@@ -1,6 +1,6 @@
 //! Chooses the tables of a folder that are the test.
 
-use runyard_checks::{DataFile, list_data_files};
+use runyard_checks::{DataFile, SPLIT_COLUMN, list_data_files, wanted_split};
 use runyard_pipeline::ExampleColumns;
 use runyard_tables::{FileKind, Splits, is_hidden_or_auxiliary, split_of_name};
 
@@ -8,9 +8,6 @@ use super::rows::{RawCell, read_rows};
 use crate::error::ExamplesError;
 use crate::left_out::is_unread_table;
 use crate::reader::ExampleReader;
-
-/// The key of `where` that also selects files by their names, as in `test-00000-of-00002.parquet`.
-pub const SPLIT_COLUMN: &str = "split";
 
 /// Returns the files to read, each with its path from the working directory. If their names settle
 /// `where: { split }`, removes that from `settings`. A column of that name takes precedence.
@@ -32,7 +29,7 @@ pub(super) fn select(
     let tables: Vec<&str> = tables.map(|file| file.name.as_str()).collect();
     let splits = Splits::of_tables(&tables);
     let wanted = match (settings.filter.get(SPLIT_COLUMN), &splits) {
-        (Some(value), _) => wanted_split(value),
+        (Some(_), _) => wanted_split(&settings.filter),
         (None, Some(splits)) => {
             let remedy = ", or select its files, as in `where: { split: test }`";
             return Err(ExamplesError::several_splits(from, splits, remedy));
@@ -58,12 +55,6 @@ pub(super) fn select(
     }
     settings.filter.remove(SPLIT_COLUMN);
     Ok(named)
-}
-
-/// Returns the split that `where` selects by names. A value such as `test_hard` or `testA` has none,
-/// because it must not select `test_easy.csv` or `testB.csv`.
-pub(super) fn wanted_split(value: &str) -> Option<&'static str> {
-    if value.chars().all(char::is_alphabetic) { split_of_name(&value.to_lowercase()) } else { None }
 }
 
 /// What the column `split` says of the rows so far.

@@ -5,13 +5,13 @@ use std::hash::{DefaultHasher, Hash, Hasher as _};
 
 use icu_normalizer::ComposingNormalizer;
 use runyard_tables::{
-    Cell, CellKind, Column, Position, ReadOptions, RowSink, Splits, Stop, TableError, TableFile,
-    fold_name, split_of_name,
+    Cell, CellKind, Column, Position, ReadOptions, RowSink, Stop, TableError, TableFile, fold_name,
 };
 use runyard_text::resolve_path;
 use serde::{Deserialize, Serialize};
 
 use super::comparable::write_exact;
+use crate::splits::{SPLIT_COLUMN, splits_by_path, wanted_split};
 
 /// The fewest copies beyond chance that count, and their least share of the test. Fewer than 1% move an
 /// accuracy by less than a point.
@@ -23,8 +23,6 @@ const UNSEEN_DUPLICATES: usize = 4;
 const SAMPLE_KEYS: usize = 1_000_000;
 /// How many rows show a table's columns. JSON may add one in any row.
 const COLUMN_ROWS: usize = 10_000;
-/// The key of a filter that also selects by names.
-const SPLIT: &str = "split";
 
 /// How many of a test's rows or files are also in the training data.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -114,31 +112,28 @@ pub struct TestColumns {
 }
 
 impl TestColumns {
-    /// Visits the rows of `tables` that the filter selects, up to a damaged one in each. A row's split is
-    /// in its column `split`, or else in its table's name, or else in its file's path.
+    /// Visits the rows of `tables` that the filter selects, up to a damaged one in each.
     fn for_each_selected(
         &self,
         tables: &[(String, TableFile<'static>)],
         compared: &Names,
         visit: &mut dyn FnMut(&Row),
     ) {
-        let wanted = self.filter.get(SPLIT).and_then(|value| split_of_name(&value.to_lowercase()));
-        let mut is_split_known = tables
-            .iter()
-            .all(|(path, _)| path.rsplit('/').next().and_then(split_of_name).is_some());
+        let (wanted, mut has_column) = (wanted_split(&self.filter), false);
         let mut paths: Vec<String> = Vec::new();
-        if wanted.is_some() && !is_split_known && !self.files.is_empty() {
+        if wanted.is_some() && !self.files.is_empty() {
             let unfiltered = Self { files: self.files.clone(), ..Self::default() };
             for (path, file) in tables {
                 let mut on_row = |row: &Row| paths.extend(row.first_path());
                 let mut sink = RowHasher::new(compared, &unfiltered, &mut on_row);
                 let _ = sink.read(path, file);
-                is_split_known |= sink.columns.iter().any(|column| column.is_split);
+                has_column |= sink.columns.iter().any(|column| column.is_split);
             }
         }
 
         let paths: Vec<&str> = paths.iter().map(String::as_str).collect();
-        let by_path = Splits::of_files(&paths).filter(|_| !is_split_known);
+        let names = Vec::from_iter(tables.iter().filter_map(|(path, _)| path.rsplit('/').next()));
+        let by_path = splits_by_path(has_column, &names, &paths);
         let mut on_row = |row: &Row| {
             let is_wanted = by_path.as_ref().is_none_or(|splits| {
                 row.first_path().and_then(|path| splits.split_of(&path)) == wanted
@@ -316,14 +311,14 @@ impl RowSink for RowHasher<'_> {
     fn add_column(&mut self, column: Column<'_>) -> Result<bool, Stop> {
         let is_index = column.is_index || column.is_unnamed();
         let name = if is_index { String::new() } else { fold(column.name) };
-        let required = self.settings.filter.get(column.name).map(|text| {
+        let required = self.settings.filter.get(column.name.trim()).map(|text| {
             let mut value = String::new();
             write_exact(Cell::new(CellKind::Quoted, text), None, &mut value);
             value
         });
 
         let folder = self.settings.files.get(column.name.trim()).cloned();
-        let is_split = column.name.trim() == SPLIT;
+        let is_split = column.name.trim() == SPLIT_COLUMN;
         let is_wanted = required.is_some() || folder.is_some() || self.compared.contains(&name);
         self.columns.push(TableColumn { name, required, folder, is_split });
         Ok(is_wanted)
