@@ -353,5 +353,5 @@ fn test_is_the_selected_rows_of_a_table_and_the_files_that_they_name() {
 
     run("apart", 60, 0);
     let output = run("copied", 40, WAITS);
-    assert!(output.contains("20 of the test's 61 files"), "{output}");
+    assert!(output.contains("20 of the test's 60 files"), "{output}");
 }

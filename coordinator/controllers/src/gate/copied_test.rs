@@ -52,13 +52,14 @@ pub(super) async fn find(
     let (loaded, stage) = (current.clone(), evaluation.clone());
     let list = move |store: &BlobStore| {
         let mut files = read_files(store, (&*loaded.state, &*loaded.run), &stage, &named);
-        let test = TestFiles::of(&files.test, &test_columns(&stage));
+        let columns = test_columns(&stage);
+        let test = TestFiles::of(&files.test, &columns);
         for read in &mut files.training {
             // The snapshot's opens are observed, and its files are located by their paths alone.
             read.retain(|(at, id), file| at == file.path.as_str() || !test.contains(at, *id));
         }
         let found = files.training.iter().find_map(|read| copied_files(&test, read.keys()));
-        (found.or_else(|| copied_objects(&files)), files)
+        (found.or_else(|| copied_objects(&files, &columns)), files)
     };
     let (mut found, ReadFiles { test, training, on_hosts, test_host, mut unlisted, .. }) =
         read_store(&ctx.store, list).await?;
@@ -132,9 +133,9 @@ async fn named_files(
 type Finding = (Copies, String);
 
 /// Of a streamed input, only the manifest is known.
-fn copied_objects(files: &ReadFiles) -> Option<Finding> {
+fn copied_objects(files: &ReadFiles, columns: &TestColumns) -> Option<Finding> {
     let mut test = TestFiles::default();
-    test.add(files.test_objects.iter());
+    test.add(files.test_objects.iter(), columns);
     copied_files(&test, files.streamed.iter().filter(|(at, id)| !test.contains(at, *id)))
 }
 
@@ -253,7 +254,21 @@ mod tests {
         for (streamed, is_copy) in [("s3://b/train/7.tar", true), ("s3://b/test/0.tar", false)] {
             let (test_objects, streamed) = (object("s3://b/test/0.tar"), object(streamed));
             let files = ReadFiles { test_objects, streamed, ..ReadFiles::default() };
-            assert_eq!(copied_objects(&files).is_some(), is_copy);
+            assert_eq!(copied_objects(&files, &TestColumns::default()).is_some(), is_copy);
         }
+    }
+
+    #[test]
+    fn copies_of_all_images_of_a_tiny_test_are_found_without_its_table() {
+        let file = |at: &str, content: &str| (at.to_owned(), Digest::of(content.as_bytes()));
+        let files = [("image".to_owned(), String::new())].into();
+        let columns = TestColumns { files, ..TestColumns::default() };
+        let listed = [file("test.csv", "rows"), file("test/1.png", "a"), file("test/2.png", "b")];
+        let mut test = TestFiles::default();
+        test.add(listed.iter(), &columns);
+
+        let training = [file("train/8.png", "a"), file("train/9.png", "b")];
+        assert!(copied_files(&test, training.iter()).is_some());
+        assert!(copied_files(&test, training.iter().take(1)).is_none());
     }
 }

@@ -288,7 +288,7 @@ fn add_host_test(
                 tables.push((location, path, size));
             }
         }
-        job.test.add(files.iter());
+        job.test.add(files.iter(), &job.columns);
     }
     tables
 }

@@ -15,22 +15,35 @@ use crate::leaks::LocatedFiles;
 pub(super) struct TestFiles {
     /// By content. Each starts with the name of the innermost folder that holds the whole test.
     names: BTreeMap<Digest, Vec<PathBuf>>,
+    /// The contents of the tables that name the test's other files.
+    #[serde(default)]
+    lists: BTreeSet<Digest>,
     pub(super) sizes: BTreeSet<u64>,
 }
 
 impl TestFiles {
     pub(super) fn of(test: &LocatedFiles, columns: &TestColumns) -> Self {
-        // The files that a table names have a folder of their own, wherever the table is.
-        let is_list = |at: &str| !columns.files.is_empty() && TableFormat::of_path(at).is_some();
         let mut files = Self::default();
-        files.add(test.keys().filter(|key| is_list(&key.0)));
-        files.add(test.keys().filter(|key| !is_list(&key.0)));
+        files.add(test.keys(), columns);
         files.sizes.extend(test.values().map(|file| file.size));
         files
     }
 
     /// Adds the names of files, which are given by location and content.
-    pub(super) fn add<'a>(&mut self, files: impl Iterator<Item = &'a (String, Digest)> + Clone) {
+    pub(super) fn add<'a>(
+        &mut self,
+        files: impl Iterator<Item = &'a (String, Digest)> + Clone,
+        columns: &TestColumns,
+    ) {
+        // The files that a table names have a folder of their own, wherever the table is.
+        let is_list = |at: &str| !columns.files.is_empty() && TableFormat::of_name(at).is_some();
+        let lists = files.clone().filter(|key| is_list(&key.0));
+        self.lists.extend(lists.clone().map(|key| key.1));
+        self.add_folder(lists);
+        self.add_folder(files.filter(|key| !is_list(&key.0)));
+    }
+
+    fn add_folder<'a>(&mut self, files: impl Iterator<Item = &'a (String, Digest)> + Clone) {
         let paths = || files.clone().map(|(location, _)| Path::new(location));
         let mut folders = paths().take(1).flat_map(Path::ancestors).skip(1);
         let top = folders.find(|folder| paths().all(|path| path.starts_with(folder)));
@@ -44,8 +57,11 @@ impl TestFiles {
         }
     }
 
+    /// Counts the files that the rows name without their tables, unless all files are tables.
     pub(super) fn counter(&self) -> CopyCounter<Digest> {
-        CopyCounter::new(self.names.iter().flat_map(|(id, names)| names.iter().map(move |_| *id)))
+        let has_only_tables = self.lists.len() == self.names.len();
+        let counted = self.names.iter().filter(|it| has_only_tables || !self.lists.contains(it.0));
+        CopyCounter::new(counted.flat_map(|(id, names)| names.iter().map(move |_| *id)))
     }
 
     /// Returns whether a file has the content and the name of one of the test. An archive in `location`
@@ -79,7 +95,7 @@ mod tests {
             ("test/rows.csv", "download.zip/all/test/rows.csv", true),
         ] {
             let names = [(id, vec![PathBuf::from(name)])].into();
-            let test = TestFiles { names, sizes: BTreeSet::new() };
+            let test = TestFiles { names, ..TestFiles::default() };
             assert_eq!(test.contains(location, id), is_test, "{name}, {location}");
         }
     }
