@@ -355,3 +355,53 @@ fn test_is_the_selected_rows_of_a_table_and_the_files_that_they_name() {
     let output = run("copied", 40, WAITS);
     assert!(output.contains("20 of the test's 60 files"), "{output}");
 }
+
+#[test]
+fn files_that_a_table_names_are_compared_wherever_they_and_the_table_are() {
+    let cluster = Cluster::shared(BINARY);
+    let code = cluster.folder("code");
+    let share = tempfile::tempdir_in(cluster.hold().named_in("HOLD")).expect("a directory");
+    let list = |split: &str| {
+        let label = |number: u32| if number < 30 { "cat" } else { "dog" };
+        let rows = (0..60).map(|it| format!("{split}/{it}.png,{}\n", label(it)));
+        format!("file_name,label\n{}", rows.collect::<String>())
+    };
+    for folder in [code.as_path(), share.path()] {
+        write_files(folder, &[("lists/test.csv", &list("test"))]);
+        for list_path in ["lists/train.csv", "apart/list.csv", "copied/list.csv"] {
+            write_files(folder, &[(list_path, &list("train"))]);
+        }
+        for number in 0..60_u32 {
+            for (part, first) in
+                [("images/test", 0), ("images/train", 60), ("apart", 60), ("copied", 40)]
+            {
+                let image = (first + number).to_string();
+                write_files(folder, &[(&format!("{part}/{number}.png"), &image)]);
+            }
+        }
+    }
+
+    let (stored, mounted) = ("file:".to_owned(), format!("mount:{}/", share.path().display()));
+    for (training, lists, images, exit_code) in [
+        (format!("{stored}apart"), &mounted, &mounted, 0),
+        (format!("{stored}copied"), &mounted, &mounted, WAITS),
+        (format!("{mounted}copied"), &stored, &mounted, WAITS),
+        (format!("{stored}copied"), &mounted, &stored, WAITS),
+    ] {
+        let pipeline = LISTED
+            .replace("name: listed", "name: named")
+            .replace(
+                r#"{ from: "dataset://DATASET@1", include: train/ }"#,
+                &format!("'{training}'"),
+            )
+            .replace(
+                r#"{ from: "dataset://DATASET@1", include: [metadata.csv, test/] }"#,
+                &format!("'{images}images', lists: '{lists}lists'"),
+            )
+            .replace("inputs/data/train/list.csv", "inputs/data/list.csv")
+            .replace("inputs/data/metadata.csv", "inputs/lists");
+        write_files(&code, &[("runyard.yaml", &pipeline), ("ask.py", ASK)]);
+        let output = cluster.cli(&code, &["run", "--wait"]).exits(exit_code).to_string();
+        assert!(exit_code == 0 || output.contains("20 of the test's 60 files"), "{output}");
+    }
+}

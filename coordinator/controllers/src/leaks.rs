@@ -21,7 +21,9 @@ use runyard_types::{Cause, StageName};
 use self::comparison::{Leak, LeakKind, find_leaks};
 pub(crate) use self::file_roles::{FileRole, is_held_out, is_hub_cache, is_weights, role_of};
 use self::inputs::RunInputs;
-pub(crate) use self::training_reads::{HostData, HostPath, LocatedFiles, ReadFiles, read_files};
+pub(crate) use self::training_reads::{
+    HostData, HostPath, LocatedFiles, ReadFiles, location, read_files,
+};
 
 /// Returns whether a stage with captured rows can start. It waits for the run's other selections, because
 /// only the selected rows show whether a training leaves a gap before its test.

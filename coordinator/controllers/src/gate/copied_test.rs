@@ -8,7 +8,7 @@ mod ask_nodes;
 mod search;
 mod test_files;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -23,7 +23,7 @@ use runyard_types::{Digest, ProjectName};
 use tonic::Status;
 
 use self::archive::archive_stem;
-use self::ask_nodes::{copies_of_host_test, copies_on_host};
+use self::ask_nodes::{copies_of_host_test, copies_on_host, send};
 use self::search::SearchJob;
 pub(super) use self::search::{SearchAnswer, search};
 use self::test_files::TestFiles;
@@ -33,7 +33,7 @@ use super::job::job_header;
 use super::rows::{read_store, stream_files};
 use super::setup::SetupQuestion;
 use crate::context::ControllerContext;
-use crate::leaks::{LocatedFiles, ReadFiles, read_files};
+use crate::leaks::{HostData, LocatedFiles, ReadFiles, read_files};
 
 /// Maximum size of the test's tables, which the child keeps in memory.
 const TEST_TABLE_BYTES_MAX: u64 = 1 << 30;
@@ -105,28 +105,37 @@ pub(super) async fn find(
     }))
 }
 
-/// Returns the files that the selected rows of the test's stored tables name, and what was not read.
+/// Returns the files that the selected rows of the test's tables name, and what was not read.
 async fn named_files(
     ctx: &ControllerContext,
     current: &LoadedRun,
     evaluation: &Stage,
 ) -> Result<(BTreeSet<PathBuf>, BTreeSet<String>), Status> {
-    let (mut named, mut unlisted) = (BTreeSet::new(), BTreeSet::new());
+    let mut unlisted = BTreeSet::new();
     if test_columns(evaluation).files.is_empty() {
-        return Ok((named, unlisted));
+        return Ok((BTreeSet::new(), unlisted));
     }
     let (loaded, stage) = (current.clone(), evaluation.clone());
     let list = move |store: &BlobStore| {
-        read_files(store, (&*loaded.state, &*loaded.run), &stage, &BTreeSet::new()).test
+        read_files(store, (&*loaded.state, &*loaded.run), &stage, &BTreeSet::new())
     };
-    let tables = read_store(&ctx.store, list).await?;
-    let (mut job, contents) = test_job(&tables, evaluation, &mut unlisted);
+    let ReadFiles { test, test_host, .. } = read_store(&ctx.store, list).await?;
+    let (mut job, contents) = test_job(&test, evaluation, &mut unlisted);
     job.lists_named_files = true;
-    if !contents.is_empty() {
-        let answer = ask_child(ctx, &current.run.project, &job, contents, &mut unlisted).await?;
-        named.extend(answer.into_iter().flat_map(|it| it.named_files).map(PathBuf::from));
-    }
-    Ok((named, unlisted))
+    let answer = if let Some(host) = test_host {
+        // Without the training's paths, the node searches nothing yet.
+        let host = HostData { paths: BTreeMap::new(), ..host };
+        let answer = Box::pin(send(ctx, current, &mut job, contents, &host)).await?;
+        let unread = "the files that the test names (no node read its tables)".to_owned();
+        unlisted.extend(answer.as_ref().map_or([unread].into(), |it| it.left_out.clone()));
+        answer
+    } else if contents.is_empty() {
+        None
+    } else {
+        ask_child(ctx, &current.run.project, &job, contents, &mut unlisted).await?
+    };
+    let named = answer.into_iter().flat_map(|it| it.named_files).map(PathBuf::from);
+    Ok((named.collect(), unlisted))
 }
 
 /// The copies, and what they are copies of.

@@ -61,10 +61,28 @@ pub(crate) struct HostPath {
     pub(crate) include: Vec<String>,
     /// The files of a version in place, unless its manifest is too large. The share may have gained others.
     pub(crate) listed: Option<Vec<String>>,
-    /// The part of it that `examples:` names, relative to the root.
-    pub(crate) examples: Option<String>,
+    /// Its place in the evaluation's working directory, and what `examples:` takes of that directory.
+    pub(crate) examples: Option<(PathBuf, ExampleFiles)>,
+    /// The source of the evaluation's input, by which its files get their [`location`].
+    pub(crate) source: String,
     /// Whether `test:` lists it.
     pub(crate) is_declared_test: bool,
+}
+
+/// The files that `examples:` takes, stored or mounted, by their paths from the working directory.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct ExampleFiles {
+    pub(crate) from: PathBuf,
+    /// The files that the rows name, if they name any. Only tables count in `from` then.
+    pub(crate) named: Option<BTreeSet<PathBuf>>,
+}
+
+impl ExampleFiles {
+    pub(crate) fn contains(&self, path: &Path) -> bool {
+        let Some(named) = &self.named else { return path.starts_with(&self.from) };
+        let is_table = || path.to_str().is_some_and(|it| TableFormat::of_path(it).is_some());
+        named.contains(path) || path.starts_with(&self.from) && is_table()
+    }
 }
 
 /// Lists both sides for `evaluation`. `named` has the files that the test's rows name, by their paths
@@ -223,12 +241,11 @@ impl Lister<'_> {
         let inputs = self.inputs;
         let from = evaluation.examples.as_ref().map(|examples| &examples.from);
         let is_in_from = |path: &Path| from.is_none_or(|it| path.starts_with(it));
-        // Beside tables that name files, only those files are examples.
         let layout = evaluation.examples.as_ref().map(|it| &it.layout);
         let names_files = matches!(layout, Some(ExampleLayout::Rows(it)) if !it.files.is_empty());
-        let is_test = |path: &Path| {
-            let is_table = || path.to_str().is_some_and(|it| TableFormat::of_path(it).is_some());
-            named.contains(path) || is_in_from(path) && (!names_files || is_table())
+        let examples = ExampleFiles {
+            from: from.map(PathBuf::from).unwrap_or_default(),
+            named: names_files.then(|| named.clone()),
         };
         // Otherwise the code may take only one split of the files, or share a corpus with the training.
         let may_be_test = |key: &(String, Digest), file: &FileEntry| {
@@ -246,7 +263,7 @@ impl Lister<'_> {
             let mut files = self.input_files(evaluation, name.as_str(), input);
             let place = input.place(name);
             let placed = |path: &str| Path::new(&place).join(path);
-            let is_example = |path: &str| is_test(&placed(path));
+            let is_example = |path: &str| examples.contains(&placed(path));
             files.retain(|key, file| {
                 is_example(file.path.as_str()) && (from.is_some() || may_be_test(key, file))
             });
@@ -261,12 +278,12 @@ impl Lister<'_> {
             test.extend(files);
             self.found.test_objects.extend(objects(inputs, evaluation, name.as_str(), is_example));
 
-            let inside = from.and_then(|from| Path::new(from).strip_prefix(&place).ok());
-            if (inside.is_some() || is_in_from(&placed("")))
+            let mut wanted = named.iter().chain([&examples.from]);
+            if (wanted.any(|path| path.starts_with(&place)) || is_in_from(&placed("")))
                 && let Some(mut mount) = mount_of(inputs, evaluation, name.as_str())
             {
-                mount.examples =
-                    from.map(|_| inside.unwrap_or(Path::new("")).display().to_string());
+                mount.examples = from.map(|_| (PathBuf::from(&place), examples.clone()));
+                mount.source = input.source.to_string();
                 mount.is_declared_test = is_declared && evaluation.test.is_some();
                 self.test_mounts.insert(input_note(evaluation, name.as_str()), mount);
             }
@@ -274,7 +291,7 @@ impl Lister<'_> {
 
         let mut files = match (from, &evaluation.test) {
             (Some(_), _) if is_in_inputs => self.snapshot_files(|it| named.contains(Path::new(it))),
-            (Some(_), _) => self.snapshot_files(|path| is_test(Path::new(path))),
+            (Some(_), _) => self.snapshot_files(|path| examples.contains(Path::new(path))),
             (None, Some(declared)) => {
                 let patterns = test_file_patterns(declared);
                 self.snapshot_files(|path| patterns.matches(path))
@@ -362,7 +379,7 @@ fn locate<'a>(source: &str, files: impl Iterator<Item = &'a FileEntry>) -> Locat
 }
 
 /// Returns where a file of `source` is: its path in the repository, or its address without a version.
-fn location(source: &str, path: &str) -> String {
+pub(crate) fn location(source: &str, path: &str) -> String {
     let base = match source.strip_prefix("file:") {
         Some(base) => base.trim_start_matches("./"),
         None => source.rsplit_once('@').map_or(source, |(unversioned, _)| unversioned),

@@ -79,7 +79,8 @@ pub(super) async fn copies_of_host_test(
     Ok(answer.found)
 }
 
-async fn send(
+/// Returns `None` if no node answers.
+pub(super) async fn send(
     ctx: &ControllerContext,
     current: &LoadedRun,
     job: &mut SearchJob,

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use nix::sys::statvfs::statvfs;
 use runyard_blobs::chunk::{Chunker, UNSPLIT_FILE_BYTES_MAX};
 use runyard_blobs::tree::ContentRef;
-use runyard_checks::{CopyCounter, RowSearch, TestColumns};
+use runyard_checks::{CopyCounter, RowSearch, TestColumns, tables_of_other_splits};
 use runyard_pipeline::IncludeFilter;
 use runyard_tables::{TableBytes, TableFile, TableFormat};
 use runyard_types::Digest;
@@ -23,7 +23,7 @@ use super::archive::{archive_stem, for_each_member};
 use super::test_files::TestFiles;
 use super::{Finding, TEST_TABLE_BYTES_MAX, file_finding};
 use crate::gate::job::{read_exactly, read_job};
-use crate::leaks::{FileRole, HostPath, is_held_out, is_hub_cache, is_weights, role_of};
+use crate::leaks::{self, FileRole, HostPath, is_held_out, is_hub_cache, is_weights, role_of};
 
 /// Limit on the files that are listed on a host, so that the list fits in the child's memory.
 const FILES_MAX: usize = 5_000_000;
@@ -33,6 +33,8 @@ const DEPTH_MAX: usize = 3;
 const UNLISTED_MAX: usize = 10;
 /// Each of a test's tables on a host stays open, and a process may commonly open 1,024 files.
 const HOST_TABLES_MAX: usize = 900;
+/// Limit on the names in a node's answer, which must fit in one message.
+const NAMED_BYTES_MAX: usize = runyard_proto::MESSAGE_BYTES_MAX * 3 / 4;
 /// Reading a table needs random access, so one from a stream is first copied: to memory, or else to disk.
 const SPOOL_MEMORY_BYTES: u64 = 128 << 20;
 const SPOOL_FOLDER: &str = "/var/tmp";
@@ -148,8 +150,16 @@ pub(in crate::gate) fn search(mut input: impl Read) -> Result<SearchAnswer, Stri
         // An agent discards the answer of a child that has not read all of its input.
         io::copy(&mut input, &mut io::sink()).map_err(|error| error.to_string())?;
     }
-    let named_files =
+    let mut named_files =
         if job.lists_named_files { search.rows.named_files() } else { BTreeSet::new() };
+    let mut bytes: usize = named_files.iter().map(String::len).sum();
+    while bytes > NAMED_BYTES_MAX
+        && !job.test_mounts.is_empty()
+        && let Some(name) = named_files.pop_last()
+    {
+        bytes -= name.len();
+        search.unlisted.insert("files that the test names (too many)".to_owned());
+    }
     Ok(SearchAnswer { found, left_out: search.unlisted, has_test, has_test_rows, named_files })
 }
 
@@ -252,8 +262,9 @@ fn add_host_test(
     training: &mut HostFiles,
     unlisted: &mut BTreeSet<String>,
 ) -> Vec<JobFile> {
-    let tests =
-        Vec::from_iter(job.test_mounts.iter().map(|it| take_test_files(it, training, unlisted)));
+    let tests = Vec::from_iter(
+        job.test_mounts.iter().map(|it| take_test_files(it, &job.columns, training, unlisted)),
+    );
 
     let compared = training.values().filter(|_| job.stored_ids.is_empty());
     let sizes: BTreeSet<u64> =
@@ -277,7 +288,7 @@ fn add_host_test(
                 continue;
             };
             job.test.sizes.insert(size);
-            files.push((location.clone(), id));
+            files.push((leaks::location(&mount.source, &path), id));
             if TableFormat::of_path(&path).is_none() {
                 continue;
             }
@@ -296,6 +307,7 @@ fn add_host_test(
 /// Lists the test's files in `mount`, and takes them out of `training`.
 fn take_test_files(
     mount: &HostPath,
+    columns: &TestColumns,
     training: &mut HostFiles,
     unlisted: &mut BTreeSet<String>,
 ) -> HostFiles {
@@ -318,11 +330,13 @@ fn take_test_files(
 
     // Without `examples:`, the code may take only one split, or share a corpus with the training.
     files.retain(|location, (path, _)| match &mount.examples {
-        Some(examples) => Path::new(path.as_str()).starts_with(examples),
+        Some((place, examples)) => examples.contains(&place.join(path.as_str())),
         None if role_of(path) != FileRole::Examples => false,
         None if !mount.is_declared_test && is_of_model(location.as_str(), path.as_str()) => false,
         None => is_all_held_out || is_held_out(path) || !training.contains_key(location),
     });
+    let others = tables_of_other_splits(files.keys().map(String::as_str), &columns.filter);
+    files.retain(|location, _| !others.contains(location));
     for location in files.keys() {
         training.remove(location);
     }
@@ -418,7 +432,8 @@ mod tests {
             fs_err::create_dir_all(path.parent().expect("a parent")).expect("a folder");
             fs_err::write(path, content).expect("a file");
         }
-        let mount = HostPath { root: root.display().to_string(), ..HostPath::default() };
+        let root = root.display().to_string();
+        let mount = HostPath { source: format!("mount:{root}"), root, ..HostPath::default() };
         let stored_ids = [("train.csv".to_owned(), Digest::of(b"train"))].into();
         SearchJob { test_mounts: vec![mount], stored_ids, ..SearchJob::default() }
     }
@@ -436,7 +451,8 @@ mod tests {
             let folder = tempfile::tempdir().expect("a directory");
             let mut job = mounted(folder.path(), &[("model.onnx", "w"), (path, "x")]);
             let mount = HostPath { is_declared_test, ..job.test_mounts.remove(0) };
-            let test = take_test_files(&mount, &mut HostFiles::new(), &mut BTreeSet::new());
+            let test =
+                take_test_files(&mount, &job.columns, &mut HostFiles::new(), &mut BTreeSet::new());
             assert_eq!(test.len(), usize::from(is_test), "{path}");
         }
     }
