@@ -12,7 +12,7 @@ use runyard_types::{AliasName, ModelName, ProjectName, RunName};
 use tonic::Status;
 
 use crate::archive::format::ArchiveError;
-use crate::archive::read::{read_archived_run_events, run_at};
+use crate::archive::read::read_archived_run_events;
 use crate::archive::replicas::{self, RevisionRef};
 use crate::context::HistoryContext;
 use crate::event_filter::is_about;
@@ -198,10 +198,10 @@ async fn read_run(
     let archive =
         ctx.replicated.local_view().state.archives.get(project).cloned().unwrap_or_default();
 
-    let store = Arc::clone(&ctx.store);
+    let (store, read_model) = (Arc::clone(&ctx.store), Arc::clone(&ctx.read_model));
     let owned_project = project.clone();
     let read_task = read_archive(move || {
-        let read = || run_at(&store, &owned_project, &archive, offset);
+        let read = || read_model.archived_runs.run_at(&store, &owned_project, &archive, offset);
         if may_wait { read() } else { store.without_waiting(read) }
     });
 

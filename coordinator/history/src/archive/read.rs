@@ -1,7 +1,7 @@
 //! Reads a single run, or all records from an offset on, from the archive.
 
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use runyard_blobs::BlobStore;
 use runyard_blobs::manifest_chain::{newest_first, segments_from};
@@ -9,9 +9,47 @@ use runyard_blobs::segment::{Segment, SegmentRecord, SegmentRef};
 use runyard_replication::ArchiveRecord;
 use runyard_state::Event;
 use runyard_state::entity::{Archive, Run, Task};
-use runyard_types::{ProjectName, RunName, decode};
+use runyard_types::{Digest, ProjectName, RunName, decode};
 
 use super::format::ArchiveError;
+
+/// The limits of a [`RunCache`]. It keeps the last run whatever its size.
+const CACHED_RUNS_MAX: usize = 8;
+const CACHED_TASKS_MAX: usize = 10_000;
+
+type RunWithTasks = (Arc<Run>, Vec<Arc<Task>>);
+
+/// The runs that were read last, newest first, each with the digest of its first segment and its offset.
+/// An entry is never stale: records are immutable, and removing one changes that digest.
+#[derive(Debug, Default)]
+pub(crate) struct RunCache(Mutex<Vec<(Option<Digest>, u64, RunWithTasks)>>);
+
+impl RunCache {
+    /// Like [`run_at`], but decodes the run only if it is not cached.
+    pub(crate) fn run_at(
+        &self,
+        store: &BlobStore,
+        project: &ProjectName,
+        archive: &Archive,
+        offset: u64,
+    ) -> Result<RunWithTasks, ArchiveError> {
+        let lock = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let segments = segments_in(store, project, archive, offset..u64::MAX)?;
+        let key = (segments.first().map(|segment| segment.digest), offset);
+        let cached = lock().iter().find(|it| (it.0, it.1) == key).map(|it| it.2.clone());
+        let run = cached.map_or_else(|| run_in(store, project, &segments, offset), Ok)?;
+
+        let (mut entries, mut task_count) = (lock(), run.1.len());
+        entries.retain(|it| (it.0, it.1) != key);
+        entries.truncate(CACHED_RUNS_MAX - 1);
+        entries.retain(|(.., (_, tasks))| {
+            task_count += tasks.len();
+            task_count <= CACHED_TASKS_MAX
+        });
+        entries.insert(0, (key.0, offset, run.clone()));
+        Ok(run)
+    }
+}
 
 /// Reads the run that starts at `offset`, with its tasks.
 pub fn run_at(
@@ -19,10 +57,19 @@ pub fn run_at(
     project: &ProjectName,
     archive: &Archive,
     offset: u64,
-) -> Result<(Arc<Run>, Vec<Arc<Task>>), ArchiveError> {
+) -> Result<RunWithTasks, ArchiveError> {
+    run_in(store, project, &segments_in(store, project, archive, offset..u64::MAX)?, offset)
+}
+
+fn run_in(
+    store: &BlobStore,
+    project: &ProjectName,
+    segments: &[SegmentRef],
+    offset: u64,
+) -> Result<RunWithTasks, ArchiveError> {
     let mut run_and_tasks = None;
     // A large run continues in the following segments.
-    for reference in segments_in(store, project, archive, offset..u64::MAX)? {
+    for reference in segments {
         let segment = Segment::open(store.get_blob(project, &reference.digest)?)?;
         if collect_run_records(&segment, offset.max(reference.from), &mut run_and_tasks)? {
             break;
@@ -36,7 +83,7 @@ pub fn run_at(
 fn collect_run_records(
     segment: &Segment,
     offset: u64,
-    run_and_tasks: &mut Option<(Arc<Run>, Vec<Arc<Task>>)>,
+    run_and_tasks: &mut Option<RunWithTasks>,
 ) -> Result<bool, ArchiveError> {
     for record in segment.records_from(offset) {
         match (decode_record(&record?)?, &mut *run_and_tasks) {

@@ -9,7 +9,7 @@ use runyard_test_state::StateFixture;
 use runyard_types::{Outcome, ProjectName, RunName, TimestampMs};
 
 use super::format::ArchiveError;
-use super::read::{for_each_record_in_span, run_at};
+use super::read::{RunCache, for_each_record_in_span, run_at};
 use super::rewrite::rewrite;
 use super::write::append;
 
@@ -147,4 +147,35 @@ fn deleting_archived_runs_leaves_gaps_and_preserves_offsets() {
     // Rewriting is idempotent.
     let again = rewrite(&store, &project, &anew, &deleted, is_gone).expect("it is read");
     assert_eq!(again, anew.manifest);
+}
+
+#[test]
+fn cached_run_is_decoded_once_until_it_is_deleted_or_displaced() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let store = BlobStore::open(dir.path()).expect("a store");
+    let project = ProjectName::default_project();
+    let (past, mut archive, cache) = (past(2), Archive::default(), RunCache::default());
+    let read = |archive: &Archive, offset| cache.run_at(&store, &project, archive, offset);
+    let add = |archive: &mut Archive, run: &(Arc<Run>, Vec<Arc<Task>>)| {
+        let offset = archive.end;
+        let written = append(&store, &project, archive, parts(run), 7).expect("written");
+        (archive.manifest, archive.end) = (Some(written.manifest), written.end);
+        offset
+    };
+
+    add(&mut archive, &past[0]);
+    let first = read(&archive, 0).expect("it is there");
+    assert_eq!(first, past[0]);
+    let others: Vec<u64> = (0..8).map(|_| add(&mut archive, &past[1])).collect();
+    let is_cached = || Arc::ptr_eq(&read(&archive, 0).expect("it is there").0, &first.0);
+    assert!(is_cached());
+    for offset in others {
+        assert_eq!(read(&archive, offset).expect("it is there"), past[1]);
+    }
+    assert!(!is_cached());
+
+    let deleted = DeletedRuns { since: TimestampMs(0), at: TimestampMs(0), runs: 1 };
+    let is_gone = |run: &RunName| *run == past[0].0.name;
+    let manifest = rewrite(&store, &project, &archive, &deleted, is_gone).expect("it is read");
+    read(&Archive { manifest, ..archive }, 0).expect_err("it is gone");
 }

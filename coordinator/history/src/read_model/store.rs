@@ -23,6 +23,7 @@ use super::progress::ReadModelMeta;
 use super::query::{self, EventQueryResult, RunQuery};
 use super::row::RunRow;
 use super::write;
+use crate::archive::read::RunCache;
 use crate::search::SearchRow;
 
 /// Size of sled's in-memory cache. Other pages are cheap to read from the OS page cache.
@@ -53,6 +54,7 @@ pub struct ReadModel {
     /// Whether the last write failed because the disk is full. Until space is freed, queries are
     /// served from the existing rows.
     is_full: AtomicBool,
+    pub(crate) archived_runs: RunCache,
 }
 
 #[derive(Debug, Default)]
@@ -77,6 +79,7 @@ impl ReadModel {
             corruption_detected: Notify::new(),
             rebuilt_ms: AtomicU64::new(0),
             is_full: AtomicBool::new(false),
+            archived_runs: RunCache::default(),
         };
 
         match open(dir) {
