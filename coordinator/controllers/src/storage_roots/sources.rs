@@ -53,6 +53,17 @@ impl<'a> RootSources<'a> {
         project: &ProjectName,
         visit: &mut dyn FnMut(StorageRoot<'_>),
     ) -> Result<(), RootsError> {
+        self.visit_roots_and_archived_work(project, visit, &mut |_| ())
+    }
+
+    /// Like [`Self::visit_roots`]. Also passes the archive's work to `on_archived`, before the roots of
+    /// that work and of the stage cache.
+    pub fn visit_roots_and_archived_work(
+        &self,
+        project: &ProjectName,
+        visit: &mut dyn FnMut(StorageRoot<'_>),
+        on_archived: &mut dyn FnMut(&ArchivedWork),
+    ) -> Result<(), RootsError> {
         let rules = RetentionRules::new(self.state, project);
         self.state.for_each_project_blob_ref(&rules, &mut |reference| {
             if !reference.is_expired() {
@@ -60,13 +71,14 @@ impl<'a> RootSources<'a> {
             }
         });
         self.visit_agent_binaries(project, visit);
-        self.visit_cache_entries(&rules, visit)?;
 
         let backups = self.backups.0.get(project);
         for ((digest, shape), (_, file)) in backups.iter().flat_map(|backups| &backups.roots) {
             visit(StorageRoot::of_backup(*digest, *shape, file));
         }
-        self.visit_archives(&rules, backups.map_or(&[][..], |backups| &backups.archives), visit)
+        let archives = backups.map_or(&[][..], |backups| &backups.archives);
+        let archived = self.visit_archives(&rules, archives, visit, on_archived);
+        self.visit_cache_entries(&rules, visit).and(archived)
     }
 
     fn visit_agent_binaries(&self, project: &ProjectName, visit: &mut dyn FnMut(StorageRoot<'_>)) {
@@ -134,10 +146,12 @@ impl<'a> RootSources<'a> {
         rules: &RetentionRules,
         backups: &[BackupArchive],
         visit: &mut dyn FnMut(StorageRoot<'_>),
+        on_archived: &mut dyn FnMut(&ArchivedWork),
     ) -> Result<(), RootsError> {
         let mut scanner = ArchiveScanner::new(self.store, rules.project());
         if let Some(archive) = self.state.archives.get(rules.project()) {
             scanner.scan(archive, &mut |work| {
+                on_archived(&work);
                 let mut visited = HashSet::new();
                 visit_work(&work, archive, rules, &mut |reference| {
                     visited.insert((reference.digest, reference.shape));

@@ -3,19 +3,16 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use runyard_blobs::BlobStore;
 use runyard_controllers::storage_roots::{RootKeeper, StorageRoot};
-use runyard_history::archive::scan::{ArchiveScanner, ArchivedWork};
+use runyard_history::archive::scan::ArchivedWork;
 use runyard_pipeline::PreparationStep;
 use runyard_proto::v1::{DerivedItem, LineageNode};
 use runyard_state::entity::{Ancestor, ResolvedSource, Run, Task};
 use runyard_state::{BlobOwner, BlobPart, State};
 use runyard_types::states::VersionStatus;
 use runyard_types::{Digest, Parent, ProjectName, RunName, StageName, TaskKey};
-use tonic::Status;
 
 use super::explain::ranked_keeper;
-use super::walk::roots_error_to_status;
 use crate::api::provenance::trace_dependants;
 
 /// Maximum number of entries in each list of a report. All are counted.
@@ -36,14 +33,14 @@ pub(super) struct DerivedData {
 }
 
 impl DerivedData {
-    /// Finds the versions, revisions and stages that used `versions`, whose trees are `roots`. Blocks.
+    /// Finds the versions, revisions and stages that used `versions`, whose trees are `roots`. The stages
+    /// of archived runs must follow through [`Self::add_archived`].
     pub(super) fn find(
         state: &State,
-        store: &BlobStore,
         project: &ProjectName,
         versions: &[Ancestor],
         roots: &BTreeSet<Digest>,
-    ) -> Result<Self, Status> {
+    ) -> Self {
         let ids = versions.iter().map(ToString::to_string).collect();
         let mut derived = Self { roots: roots.clone(), ids, ..Self::default() };
 
@@ -60,15 +57,13 @@ impl DerivedData {
         for run in state.runs.values().filter(|run| run.project == *project) {
             derived.add_stages(run, &Vec::from_iter(state.tasks_of(run).cloned()));
         }
-        if let Some(archive) = state.archives.get(project) {
-            let scan = ArchiveScanner::new(store, project).scan(archive, &mut |work| {
-                if let ArchivedWork::Run(run, tasks) = work {
-                    derived.add_stages(&run, &tasks);
-                }
-            });
-            scan.map_err(|error| roots_error_to_status(&error.into()))?;
+        derived
+    }
+
+    pub(super) fn add_archived(&mut self, work: &ArchivedWork) {
+        if let ArchivedWork::Run(run, tasks) = work {
+            self.add_stages(run, tasks);
         }
-        Ok(derived)
     }
 
     fn add_node(&mut self, kind: &str, node: &LineageNode) {

@@ -1,6 +1,7 @@
 //! Follows up the removal of a model version or the erasure of dataset versions: removes the copies on
 //! nodes, and reports what was derived from the data and which of its bytes remain in the store.
 
+use std::cell::RefCell;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -9,6 +10,7 @@ use runyard_blobs::BlobStore;
 use runyard_blobs::store::{ChunkSet, ChunkWalk};
 use runyard_controllers::collect::DEFAULT_GRACE;
 use runyard_controllers::storage_roots::{RootSources, StorageRoot};
+use runyard_history::archive::scan::ArchiveScanner;
 use runyard_pipeline::{DatasetAt, DatasetRef, ModelAt, ModelRef};
 use runyard_proto::v1::{RemainingData, RemovalReport};
 use runyard_requests::grpc_status::store_status;
@@ -106,7 +108,15 @@ fn survey(
     let sources = RootSources::load(state, store).map_err(|error| roots_error_to_status(&error))?;
 
     job.begin_step("listing what was derived from it".to_owned(), UNKNOWN_SIZE)?;
-    let mut derived = DerivedData::find(state, store, project, &removed.versions, &removed.roots)?;
+    let mut derived = DerivedData::find(state, project, &removed.versions, &removed.roots);
+    // The copies that runs have fetched of in-place versions must be known before the search below.
+    if !removed.locations.is_empty()
+        && let Some(archive) = state.archives.get(project)
+    {
+        ArchiveScanner::new(store, project)
+            .scan(archive, &mut |work| derived.add_archived(&work))
+            .map_err(|error| roots_error_to_status(&error.into()))?;
+    }
 
     job.begin_step("looking for data that shares its bytes".to_owned(), UNKNOWN_SIZE)?;
     let mut chunks: ChunkSet = store.new_chunk_set(project);
@@ -122,15 +132,16 @@ fn survey(
     let mut keepers: BTreeMap<String, (u64, RemainingData)> = BTreeMap::new();
     let mut failure: Option<Status> = None;
     // One visit serves both lists, because each visit decodes the archive and the stage cache.
-    let listing = sources.visit_roots(project, &mut |root| {
+    let derived = RefCell::new(derived);
+    let mut visit = |root: StorageRoot<'_>| {
         if failure.is_some() {
             return;
         }
-        derived.add_if_derived(project, &root);
+        derived.borrow_mut().add_if_derived(project, &root);
         match shared.add_root(&root, &mut chunks) {
             Ok(0) => {}
             Ok(bytes) => {
-                derived.add_if_later_version(&removed.versions, &root);
+                derived.borrow_mut().add_if_later_version(&removed.versions, &root);
                 let (rank, keeper) = ranked_keeper(&root);
                 let (_, remaining) = keepers
                     .entry(keeper.name.clone())
@@ -139,6 +150,9 @@ fn survey(
             }
             Err(status) => failure = Some(status),
         }
+    };
+    let listing = sources.visit_roots_and_archived_work(project, &mut visit, &mut |work| {
+        derived.borrow_mut().add_archived(work);
     });
     listing.map_err(|error| roots_error_to_status(&error))?;
     if let Some(status) = failure {
@@ -147,7 +161,7 @@ fn survey(
     let mut keepers: Vec<_> = keepers.into_values().collect();
     keepers.sort_by_key(|(rank, remaining)| Reverse((remaining.bytes, *rank)));
 
-    let (derived, derived_omitted) = derived.into_list();
+    let (derived, derived_omitted) = derived.into_inner().into_list();
     let report = RemovalReport {
         derived,
         derived_omitted,
