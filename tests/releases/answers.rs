@@ -145,7 +145,7 @@ fn reword(value: &mut Value, key: &str) {
         (Value::String(text), "notes") => {
             *text = text.replace(
                 "Give related examples, such as one speaker's or one month's, the same `cluster_id`.",
-                "To say which examples are related, give them the same `cluster_id`, and each independent one its own.",
+                "To say which examples are related, give them the same `cluster_id`, and each independent one its own. With `examples:`, name the column that groups them in `cluster:`.",
             );
         }
         (Value::String(text), "reason") => {

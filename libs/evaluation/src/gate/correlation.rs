@@ -229,7 +229,8 @@ impl DecisionRecord {
         };
         Some(format!(
             "The differences in {name} are correlated {among}, so its interval {effect}. To say which \
-             examples are related, give them the same `cluster_id`, and each independent one its own."
+             examples are related, give them the same `cluster_id`, and each independent one its own. \
+             With `examples:`, name the column that groups them in `cluster:`."
         ))
     }
 }
