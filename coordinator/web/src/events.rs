@@ -6,6 +6,7 @@ use axum::http::HeaderMap;
 use axum::response::Response;
 use axum::response::sse::Event;
 use axum::{Extension, Json};
+use runyard_history::event_filter::matches_search;
 use runyard_history::lookup;
 use runyard_proto::v1;
 use runyard_requests::auth::authentication;
@@ -38,6 +39,8 @@ pub(crate) struct EventFilter {
     from: String,
     /// What the events must be about, such as a run or a node. Empty selects all.
     subject: String,
+    /// Text that the subject, kind or message must contain, ignoring case.
+    search: String,
     /// The page size; 0 means the maximum.
     limit: u32,
     /// If non-zero, return this many of the newest events instead of starting at `from`.
@@ -74,6 +77,7 @@ pub(crate) async fn list(
         .items
         .iter()
         .filter(|event| authorization::may_see_event(&principal.grants, event))
+        .filter(|event| matches_search(event, &filter.search))
         .map(|event| event_json(&event_view::event(event)))
         .collect::<Result<Vec<_>, _>>()?;
     let (next_index, next_n) = page.next;
@@ -86,6 +90,7 @@ async fn newest(ctx: WebContext, headers: &HeaderMap, filter: EventFilter) -> Js
     let request = v1::EventsRequest {
         project: filter.project,
         subject: filter.subject,
+        search: filter.search,
         limit: filter.last.min(PAGE_EVENTS_MAX),
         ..v1::EventsRequest::default()
     };
@@ -145,6 +150,7 @@ pub(crate) async fn stream(
         from_n,
         follow: true,
         subject: filter.subject,
+        search: filter.search,
         limit: 0,
     };
     let source =

@@ -13,7 +13,7 @@ use super::event_pages;
 use super::keys::{self, META};
 use super::progress::ReadModelMeta;
 use super::row::RunRow;
-use crate::event_filter::is_about;
+use crate::event_filter::{is_about, matches_search};
 use crate::search::SearchRow;
 
 /// Maximum number of rows or events scanned per query. At the limit, the query returns early with a
@@ -124,6 +124,7 @@ pub(super) fn newest_events(
     db: &sled::Db,
     project: &ProjectName,
     subject: &str,
+    search: &str,
     limit: usize,
 ) -> Result<Vec<Event>, ReadModelError> {
     let mut items = Vec::new();
@@ -133,7 +134,8 @@ pub(super) fn newest_events(
         for page in event_pages::pages_about(db, project, subject, (0, 0))?.rev() {
             let page = page?;
             scanned_count += page.len();
-            items.extend(page.into_iter().rev().filter(|event| is_about(event, subject)));
+            let about = page.into_iter().rev().filter(|event| is_about(event, subject));
+            items.extend(about.filter(|event| matches_search(event, search)));
             if items.len() - earlier_items >= limit || scanned_count >= SCANNED_MAX {
                 break;
             }

@@ -271,7 +271,18 @@ let quarantine_dir = quarantine_path(&self.dir);
         subject: &str,
         limit: usize,
     ) -> Result<Vec<Event>, ReadModelError> {
-        self.read(|db| query::newest_events(db, project, subject, limit))
+        self.search_events(project, subject, "", limit)
+    }
+
+    /// Like [`Self::newest_events`], but returns only events that contain the text `search`.
+    pub fn search_events(
+        &self,
+        project: &ProjectName,
+        subject: &str,
+        search: &str,
+        limit: usize,
+    ) -> Result<Vec<Event>, ReadModelError> {
+        self.read(|db| query::newest_events(db, project, subject, search, limit))
     }
 
     /// Returns a project's archived runs that were created before `before`, newest first.

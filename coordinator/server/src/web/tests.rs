@@ -203,6 +203,18 @@ async fn list_responses_include_api_version_and_index_and_errors_are_json() {
 }
 
 #[tokio::test]
+async fn event_search_reaches_past_the_newest_events() {
+    let server = TestServer::new().await;
+    let first = server.submit("a change").await;
+    server.submit("another change").await;
+
+    let path = format!("/api/v1/events?last=1&search={first}%20RUN.submitted");
+    let found = server.get(&path).await.json();
+    assert_eq!(found["items"].as_array().map(Vec::len), Some(1), "{found}");
+    assert_eq!(found["items"][0]["subject"], first.as_str());
+}
+
+#[tokio::test]
 async fn search_is_unavailable_until_read_model_catches_up() {
     let stage = TestServer::new().await;
     let run = stage.submit("a change").await;

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use runyard_history::event_filter::is_about;
+use runyard_history::event_filter::{is_about, matches_search};
 use runyard_history::lookup::{self, run_events};
 use runyard_proto::v1::{Event, EventsRequest};
 use runyard_requests::auth::{authentication, authorization};
@@ -83,6 +83,7 @@ pub(super) async fn events(
                     .items
                     .iter()
                     .filter(|event| authorization::may_see_event(&grants, event))
+                    .filter(|event| matches_search(event, &request.search))
                 {
                     if sender.send(Ok(event_view::event(event))).await.is_err() {
                         return;
@@ -100,7 +101,7 @@ pub(super) async fn events(
         let is_batch_full = batch.len() == BATCH_EVENTS_MAX;
         for (number, event) in batch {
             next_number = (number.0, number.1 + 1);
-            if !is_selected(&event, &project, &request.subject, &grants) {
+            if !is_selected(&event, &project, &request, &grants) {
                 continue;
             }
             if sender.send(Ok(event_view::event(&event))).await.is_err() {
@@ -136,16 +137,17 @@ pub(super) async fn events(
     }
 }
 
-/// Returns whether a request for `subject` in `project` covers the event, and `grants` may see it.
+/// Returns whether `request` in `project` covers the event, and `grants` may see it.
 fn is_selected(
     event: &runyard_state::Event,
     project: &ProjectName,
-    subject: &str,
+    request: &EventsRequest,
     grants: &Grants,
 ) -> bool {
     event.project.as_ref().is_none_or(|event_project| event_project == project)
-        && is_about(event, subject)
+        && is_about(event, &request.subject)
         && authorization::may_see_event(grants, event)
+        && matches_search(event, &request.search)
 }
 
 /// Returns the error for a stream that needs events up to `last_dropped`, which the state has dropped.
@@ -176,7 +178,7 @@ async fn tail_start(
         .events
         .iter()
         .rev()
-        .filter(|(_, event)| is_selected(event, project, &request.subject, &grants));
+        .filter(|(_, event)| is_selected(event, project, request, &grants));
     let in_state: Vec<EventNumber> = in_state.take(limit).map(|(number, _)| *number).collect();
     let first_in_state = in_state.last().copied().unwrap_or((last_dropped.0, last_dropped.1 + 1));
     if in_state.len() == limit || last_dropped == (0, 0) {
@@ -185,13 +187,14 @@ async fn tail_start(
     drop(view);
 
     let project = project.clone();
-    let subject = request.subject.clone();
+    let (subject, search) = (request.subject.clone(), request.search.clone());
     let ctx = ctx.clone();
     let history = blocking(move || match run_events(&ctx.history_context(), &project, &subject) {
-        Some(archived) => {
-            archived.map(|mut archived| archived.split_off(archived.len().saturating_sub(limit)))
-        }
-        None => ctx.read_model.newest_events(&project, &subject, limit),
+        Some(archived) => archived.map(|mut archived| {
+            archived.retain(|event| matches_search(event, &search));
+            archived.split_off(archived.len().saturating_sub(limit))
+        }),
+        None => ctx.read_model.search_events(&project, &subject, &search, limit),
     });
     let first_in_history =
         history.await.ok().and_then(Result::ok).and_then(|events| Some(events.first()?.number));
