@@ -37,6 +37,8 @@ fn fleet_shows_idle_unknown_and_stale_gpus_the_queue_and_shares() {
     assert_eq!(ui.count(".gpu-simulated"), 1);
     assert_eq!(ui.count("[aria-label=node-1] .gpu-simulated"), 1);
     assert_eq!(ui.count(".gpu a[href^='#/runs/grid-1']"), 3);
+    let holders = ui.texts(".gpu-holder");
+    assert_eq!(holders.iter().filter(|it| it.starts_with("by admin, for ")).count(), 3);
     ui.click_text("button", "Idle GPUs");
     ui.wait_for_route("show=idle");
     ui.wait_for_texts(".node h2", &["gpu-1"]);

@@ -170,6 +170,9 @@ async fn a22_project_scoped_user_sees_nothing_of_other_projects() {
     assert_eq!(nodes(&group.admin).await[0].workers, ["speech/one-1/a.1:0"]);
     let seen = nodes(&bob).await.remove(0);
     assert_eq!((seen.name.as_str(), seen.workers.len()), ("node-1", 0));
+    assert!(seen.holders.is_empty(), "{seen:?}");
+    let holder = nodes(&group.admin).await.remove(0).holders.remove(0);
+    assert_eq!((holder.worker.as_str(), holder.user.as_str()), ("speech/one-1/a.1:0", "admin"));
     let health = NodeHealth {
         trouble: "its disk is full".into(),
         owners: "3 GB by one-1/a.1:0".into(),

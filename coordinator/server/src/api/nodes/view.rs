@@ -115,6 +115,17 @@ pub(crate) fn node(ctx: &ServerContext, state: &State, node: &Node) -> v1::Node 
     }
 }
 
+/// Returns whose work a worker is, and since when it holds its resources.
+pub(super) fn holder(state: &State, key: &WorkerKey) -> Option<v1::NodeHolder> {
+    let (task, attempt) = state.attempt(&key.attempt)?;
+    let run = task.key.run().and_then(|run| state.run(&task.key.project, run));
+    Some(v1::NodeHolder {
+        worker: worker_name(key),
+        user: run.map(|run| run.principal.clone()).unwrap_or_default(),
+        since_ms: attempt.placed_at.0,
+    })
+}
+
 /// Returns the shares of a device, each with the memory use in the agent's latest `reported` shares.
 fn shares(
     state: &State,

@@ -1,6 +1,6 @@
 import type { Device, DeviceShare, Node } from "../../api";
-import { Chip, type Tone } from "../../components";
-import { formatAge, formatBytes, formatPercent } from "../../format";
+import { Chip, Message, type Tone } from "../../components";
+import { formatAge, formatBytes, formatDuration, formatPercent } from "../../format";
 import { gpuStatus, isStale, type GpuStatus } from "./gpus";
 import { WorkerLink } from "./ProjectLink";
 
@@ -34,7 +34,11 @@ export function GpuTile({ node, device, nowMs }: { node: Node; device: Device; n
   const isOld = last !== undefined && isStale(node, device, nowMs);
   const totalText = total > 0 ? formatBytes(total) : "unknown";
   const sensors = [celsius !== undefined && `${Math.round(celsius)} °C`, watts !== undefined && `${Math.round(watts)} W`].filter(Boolean).join(" · ");
-  const warnings = [device.sign, device.warning, last?.slowed && `throttled: ${last.slowed}`].filter(Boolean);
+  const warnings = [device.sign, device.warning, last?.slowed ? `throttled: ${last.slowed}` : ""].filter(Boolean);
+  const heldBy = (worker: string) => {
+    const holder = node.holders.find((it) => it.worker === worker);
+    return holder && <p class="gpu-holder muted small">{holder.user && `by ${holder.user}, `}for {formatDuration(Math.max(0, nowMs - holder.since_ms))}</p>;
+  };
   return (
     <div class={`gpu tone-${tone}`} data-status={status}>
       <div class="gpu-head">
@@ -51,11 +55,11 @@ export function GpuTile({ node, device, nowMs }: { node: Node; device: Device; n
         {sensors && <span class="muted small number">{sensors}</span>}
       </div>
       {isOld && <p class="warn small">Read {formatAge(nowMs - last.at_ms)}</p>}
-      {status === "unhealthy" && <p class="bad small">{device.health}</p>}
-      {warnings.map((text) => <p key={text} class="warn small">{text}</p>)}
-      {device.busy && <p class="muted small">{device.busy}</p>}
-      {device.shares.map((share, at) => <ShareLine key={at} share={share} />)}
-      {device.shares.length === 0 && device.held_by && <p class="truncate small"><WorkerLink name={device.held_by} /></p>}
+      {status === "unhealthy" && <p class="bad small"><Message text={device.health} /></p>}
+      {warnings.map((text) => <p key={text} class="warn small"><Message text={text} /></p>)}
+      {device.busy && <p class="muted small"><Message text={device.busy} /></p>}
+      {device.shares.map((share, at) => <div key={at}><ShareLine share={share} />{heldBy(share.worker)}</div>)}
+      {device.shares.length === 0 && device.held_by && <div><p class="truncate small"><WorkerLink name={device.held_by} /></p>{heldBy(device.held_by)}</div>}
     </div>
   );
 }

@@ -1,10 +1,10 @@
 // The nodes, each with its GPUs.
 
 import type { Node } from "../../api";
-import { Card, EmptyState, SearchInput, Segmented, StateBadge } from "../../components";
+import { Card, EmptyState, Message, SearchInput, Segmented, StateBadge } from "../../components";
 import { formatAge, formatBytes, formatCount, plural } from "../../format";
 import { useParam } from "../../router";
-import { gpuStatus, hasProblem, nodeNotes, shownLiveness } from "./gpus";
+import { gpuStatus, hasProblem, nodeNotes, searchText, shownLiveness } from "./gpus";
 import { Gauge, GpuTile } from "./GpuTile";
 import { HeatMap } from "./HeatMap";
 import { WorkerLink } from "./ProjectLink";
@@ -13,11 +13,6 @@ const NODES_SHOWN = 40;
 /** With more nodes than this, their cards do not fit on a screen or two. */
 const HEAT_MAP_ABOVE = 6;
 const WORKERS_SHOWN = 6;
-
-function searchText(node: Node): string {
-  const labels = Object.entries(node.labels).map(([key, value]) => `${key}=${value}`);
-  return [node.name, ...labels, ...node.workers, ...node.devices.map((it) => it.model)].join(" ").toLowerCase();
-}
 
 export function Nodes({ nodes, nowMs }: { nodes: Node[]; nowMs: number }) {
   const [search, setSearch] = useParam("q");
@@ -35,7 +30,7 @@ export function Nodes({ nodes, nowMs }: { nodes: Node[]; nowMs: number }) {
   return (
     <>
       <div class="row">
-        <SearchInput label="Node, GPU model, label or run" value={search} onChange={setSearch} />
+        <SearchInput label="Node, GPU model, run or user" value={search} onChange={setSearch} />
         <Segmented label="Nodes to show" options={[["all", "All"], ["idle", "Idle GPUs"], ["free", "Free GPUs"], ["problems", "Problems"]]} value={filter} onChange={setFilter} />
       </div>
       {matching.length > HEAT_MAP_ABOVE && <HeatMap nodes={matching} selected={selected} nowMs={nowMs} />}
@@ -64,8 +59,8 @@ function NodeCard({ node, nowMs }: { node: Node; nowMs: number }) {
         <p class="muted small">{[plural(node.workers.length, "worker"), `runyard ${node.version}`, node.gateway && "gateway"].filter(Boolean).join(" · ")}</p>
       </div>
       <div class="node-work">
-        {node.health !== "ok" && !node.gone && <p class="bad">{node.health}</p>}
-        {nodeNotes(node, nowMs).map((note) => <p key={note} class="warn">{note}</p>)}
+        {node.health !== "ok" && !node.gone && <p class="bad"><Message text={node.health} /></p>}
+        {nodeNotes(node, nowMs).map((note) => <p key={note} class="warn"><Message text={note} /></p>)}
         {node.devices.length === 0 ? <p class="muted">No GPUs</p> : (
           <div class="gpus">{node.devices.map((device) => <GpuTile key={device.uuid} node={node} device={device} nowMs={nowMs} />)}</div>
         )}

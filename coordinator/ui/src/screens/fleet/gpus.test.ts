@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 
 import type { Device, Node } from "../../api/types";
-import { gpuStatus, hasProblem, parseWorker, shownLiveness } from "./gpus";
+import { gpuStatus, hasProblem, parseWorker, searchText, shownLiveness } from "./gpus";
 
 const NOW_MS = 1_000_000;
 
@@ -37,4 +37,9 @@ test("a node whose job has ended is gone, which is no problem", () => {
   const node = { liveness: "lost", health: "terminating", gone: true } as Node;
   assert.deepEqual([shownLiveness(node), hasProblem(node)], ["gone", false]);
   assert.deepEqual([shownLiveness({ ...node, gone: false }), hasProblem({ ...node, gone: false })], ["lost", true]);
+});
+
+test("a node is found by the users whose work it runs", () => {
+  const node = { name: "gpu-1", labels: {}, workers: [], devices: [], holders: [{ user: "Ada" }] } as unknown as Node;
+  assert.match(searchText(node), /ada/);
 });

@@ -36,6 +36,12 @@ export function hasProblem(node: Node): boolean {
   return node.liveness !== "ready" || node.health !== "ok" || node.warning !== "" || node.devices.some((it) => it.sign || it.warning);
 }
 
+/** Returns the text in which the search field looks for a node. */
+export function searchText(node: Node): string {
+  const labels = Object.entries(node.labels).map(([key, value]) => `${key}=${value}`);
+  return [node.name, ...labels, ...node.workers, ...node.holders.map((it) => it.user), ...node.devices.map((it) => it.model)].join(" ").toLowerCase();
+}
+
 /** Lists why a node does not take all work, or soon takes none. */
 export function nodeNotes(node: Node, nowMs: number): string[] {
   if (node.gone) return [];
