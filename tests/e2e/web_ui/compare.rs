@@ -39,6 +39,11 @@ pub(super) fn compare_runs(ui: &mut WebUi) {
     ui.wait_for_text("No metric matches");
     ui.assert_harmless();
 
+    ui.go("/compare?runs=fit-99,fit-3");
+    ui.wait_for_texts(".compared-run b", &["fit-3"]);
+    ui.click("[role=alert] button");
+    ui.wait_for_route("runs=fit-3");
+    ui.go("/compare");
     ui.go("/compare?runs=fit-99");
     ui.wait_for_element("[role=alert]");
     ui.go("/compare");
@@ -50,10 +55,11 @@ pub(super) fn explore_sweep(ui: &mut WebUi) {
     ui.wait_for_text("3 of 3");
     ui.wait_for_texts("tbody td.numeric b", &["8", "10", "12"]);
     assert_eq!(ui.count(".parallel-lines path"), 3);
-    ui.wait_for_text("Score (last loss)");
+    ui.wait_for_text("Score (loss)");
+    assert_eq!(ui.texts("td.scored-at"), ["its last value"; 3]);
     // The last and the best value follow the score.
-    assert_eq!(ui.texts("tbody td:nth-child(5)"), ["8", "10", "12"]);
-    assert_eq!(ui.texts("tbody td:nth-child(6)"), ["4", "5", "6"]);
+    assert_eq!(ui.texts("tbody td:nth-child(6)"), ["8", "10", "12"]);
+    assert_eq!(ui.texts("tbody td:nth-child(7)"), ["4", "5", "6"]);
     // The upper part of the axis of `lr` has the values 5 and 6.
     ui.drag(".brush-area", (0.5, 0.01), (0.5, 0.7));
     ui.wait_for_route("range=params.lr:");

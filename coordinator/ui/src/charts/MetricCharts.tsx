@@ -2,6 +2,7 @@
 
 import { useEffect, useMemo, useState } from "preact/hooks";
 import { useRpc, type CompareRunsResponse, type Query } from "../api";
+import { Message } from "../components/Message";
 import { EmptyState, Loaded, Notice } from "../components/Notices";
 import { Card, Stats } from "../components/Page";
 import { SearchInput } from "../components/SearchInput";
@@ -46,8 +47,8 @@ export function useCurves(targets: string[], live = false): Query<CompareRunsRes
   const [known, setKnown] = useState<Panel[]>([]);
   const names = selectPanels(known, params).shown.map(({ name }) => name);
   const [from_step, to_step] = axis === "step" && zoom ? zoom : [];
-  const request = targets.length > 0 ? { targets, names, from_step, to_step } : null;
-  const isSettled = ({ items }: CompareRunsResponse) => !live && items.every(({ summary }) => summary?.ended_ms && Date.now() - summary.ended_ms > SEALING_MS);
+  const request = targets.length > 0 ? { targets, names, from_step, to_step, skip_unknown: targets.length > 1 } : null;
+  const isSettled = ({ items }: CompareRunsResponse) => !live && items.every(({ summary }) => !summary || (summary.ended_ms && Date.now() - summary.ended_ms > SEALING_MS));
   const query = useRpc("Experiments/CompareRuns", request, { intervalMs: 3000, keepPrevious: true, isSettled });
   useEffect(() => {
     const panels = metricPanels(query.data?.items ?? []);
@@ -102,7 +103,7 @@ export function CurveGrid({ curves: { items }, hidden = [], highlight }: CurveGr
     <div class="stack metric-charts">
       {notes.length > 0 && (
         <Notice>
-          {notes.slice(0, NOTES_MAX).map((note) => <p key={note}>{note}</p>)}
+          {notes.slice(0, NOTES_MAX).map((note) => <p key={note}><Message text={note} /></p>)}
           {notes.length > NOTES_MAX && <p>and {plural(notes.length - NOTES_MAX, "more note")}</p>}
         </Notice>
       )}

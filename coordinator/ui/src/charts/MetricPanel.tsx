@@ -52,7 +52,7 @@ export function MetricPanel({ panel, settings, height }: { panel: Panel; setting
       <div class="panel-head">
         <h3 class="truncate" title={panel.name}>{panel.name}</h3>
         <span class="grow warn small nowrap">{warning}</span>
-        {only?.last && <span class="number muted" title="The last value">{formatNumber(only.last.value)}</span>}
+        {only?.last && <span class="number muted" title="The last value">{formatNumber(panel.curves[0]?.latest)}</span>}
         <button type="button" class="quiet" aria-label={`${isExpanded ? "Shrink" : "Expand"} ${panel.name}`} onClick={() => setParams({ expand: isExpanded ? undefined : panel.name })}>
           <Icon name="expand" size={12} />
         </button>

@@ -1,6 +1,7 @@
 // Turns the curves of compared runs into one panel per metric.
 
 import type { ComparedRun, MetricCurve } from "../api/types";
+import { entryOf } from "../format";
 import type { Range } from "./axes";
 import type { ChartSeries } from "./geometry";
 
@@ -19,6 +20,8 @@ export interface PanelCurve {
   colorIndex: number;
   /** The time of its task's first point. */
   originMs: number;
+  /** The last value that its task has reported. While the task runs, it is ahead of the curve. */
+  latest?: number;
 }
 
 export interface Panel {
@@ -30,7 +33,7 @@ export interface Panel {
 
 /** Returns how to name a target: a run by its name and title, and an MLflow run by its label. */
 export function targetLabel({ summary }: ComparedRun): string {
-  return (summary?.mlflow ? summary.label : "") || [summary?.target, summary?.title].filter(Boolean).join(" ");
+  return (summary?.mlflow ? summary.label : "") || [summary?.shard_target ?? summary?.target, summary?.title].filter(Boolean).join(" ");
 }
 
 /** Returns a curve's name in a legend. Beneath `val/loss`, a bare `train` would read as a data split. */
@@ -39,7 +42,10 @@ export function legendLabel({ curve, label }: PanelCurve): string {
 }
 
 function taskLabel(curve: MetricCurve): string {
-  return [curve.task.split("/").slice(1).join("/"), curve.label, curve.source].filter(Boolean).join(" ");
+  const task = curve.task.split("/").slice(1).join("/");
+  // A shard's position differs between runs, so its name stands in for it, as in the curve's key.
+  const shard = task.replace(/\[\d+\]$/, () => `[shard=${curve.label}]`);
+  return [...(curve.key.startsWith(`${shard}:`) && curve.label ? [shard] : [task, curve.label]), curve.source].filter(Boolean).join(" ");
 }
 
 function labelledCurves(items: ComparedRun[], kind: "curves" | "gpu_curves"): PanelCurve[] {
@@ -59,6 +65,7 @@ function labelledCurves(items: ComparedRun[], kind: "curves" | "gpu_curves"): Pa
         target: item.summary?.target ?? "",
         colorIndex: items.length === 1 ? colorKeys.indexOf(colorKey(curve)) : itemIndex,
         originMs: origins.get(curve.task) ?? 0,
+        latest: entryOf(item.summary?.metrics ?? {}, curve.key) ?? curve.last?.value,
       };
     });
   });

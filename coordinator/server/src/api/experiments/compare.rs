@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use futures::{StreamExt as _, TryStreamExt as _, stream};
+use futures::{StreamExt as _, stream};
 use prost::Message as _;
 use runyard_proto::v1::{CompareRunsRequest, CompareRunsResponse, ComparedRun};
 use runyard_requests::grpc_status::{self, proposal_status};
@@ -11,7 +11,7 @@ use runyard_tracking::TrackingSnapshot;
 use runyard_transport::task::blocking;
 use runyard_types::ProjectName;
 use tokio::time::Instant;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::changes::run_changes;
 use super::curve_query::{CurveQuery, too_large};
@@ -41,7 +41,14 @@ pub(super) async fn compare(
         |target: String| read_target(ctx, &project, target, &query, &tracking_data, deadline);
     let mut reads = stream::iter(request.targets).map(read).buffered(CONCURRENT_READS);
     let (mut items, mut targets, mut bytes) = (Vec::new(), Vec::new(), 0);
-    while let Some((item, target)) = reads.try_next().await? {
+    while let Some(result) = reads.next().await {
+        let (item, target) = match result {
+            Err(status) if request.skip_unknown && is_unknown_target(&status) => {
+                let unknown = Some(status.message().to_owned());
+                (ComparedRun { unknown, ..ComparedRun::default() }, None)
+            }
+            result => result?,
+        };
         // The targets of a whole comparison share only this limit.
         bytes += item.encoded_len();
         if bytes > RESPONSE_BYTES_MAX {
@@ -60,6 +67,11 @@ pub(super) async fn compare(
     }
     let response = CompareRunsResponse { items };
     if response.encoded_len() > RESPONSE_BYTES_MAX { Err(too_large()) } else { Ok(response) }
+}
+
+/// Returns whether a read failed because of the target's name.
+fn is_unknown_target(status: &Status) -> bool {
+    matches!(status.code(), Code::NotFound | Code::InvalidArgument)
 }
 
 /// Returns a target's side of the comparison, and the loaded target unless it is an MLflow run.

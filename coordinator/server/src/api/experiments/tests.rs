@@ -127,6 +127,19 @@ async fn found(server: &TestServer, filter: &str, mlflow: bool) -> Result<Vec<St
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn unknown_target_fails_a_comparison_unless_it_may_be_skipped() {
+    let stop = CancellationToken::new();
+    let _stop_on_drop = stop.drop_guard_ref();
+    let server = server(&stop).await;
+    let request = targets(&["other-99", "t-2"]);
+    compare::compare(&server.ctx, request.clone()).await.expect_err("other-99 does not exist");
+
+    let items = compare(&server, CompareRunsRequest { skip_unknown: true, ..request }).await;
+    assert!(items[0].unknown().contains("other-99"), "{:?}", items[0]);
+    assert_eq!((items[1].unknown.is_some(), items[1].curves.len()), (false, 1));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn archived_and_cached_runs_have_curves_and_the_others_a_note_and_last_values() {
     let stop = CancellationToken::new();
     let _stop_on_drop = stop.drop_guard_ref();

@@ -6,7 +6,7 @@ import { useState } from "preact/hooks";
 import type { ComparedRun, CompareRunsResponse, ExperimentRun } from "../../api";
 import { CurveGrid, useCurves } from "../../charts/MetricCharts";
 import { targetLabel } from "../../charts/panels";
-import { Card, DataTable, EmptyState, Icon, Loaded, numberOrText, Page, Segmented, StateIcon, type Column } from "../../components";
+import { Card, DataTable, EmptyState, Icon, Loaded, Message, Notice, numberOrText, Page, Segmented, StateIcon, type Column } from "../../components";
 import { columnFormat, entryOf, plural } from "../../format";
 import { links, runOf, useListParam, useParam } from "../../router";
 import { seriesColor } from "../../theme";
@@ -103,6 +103,14 @@ function Comparison({ curves, onRemove }: { curves: CompareRunsResponse; onRemov
   );
   return (
     <>
+      {curves.items.map(({ unknown }, index) => unknown !== undefined && (
+        <Notice key={index} tone="bad">
+          <div class="row">
+            <span class="grow"><Message text={unknown} /></span>
+            <button type="button" onClick={() => onRemove(index)}>Remove</button>
+          </div>
+        </Notice>
+      ))}
       <Card title={plural(rows.length, "run")} actions={controls} class="compared-table" flush>
         <DataTable label="Compared runs" columns={columns} rows={rows} rowKey={({ index }) => index} onRowHover={(row) => setHovered(row?.run.target)} />
         {omitted > 0 && <div class="table-foot">The table leaves out {plural(omitted, "column")}. The command above prints them all.</div>}

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { metricPanels } from "../../charts/panels";
 import { testCurve, testRun } from "../../charts/testing";
 import { comparedMetrics } from "./table";
 
@@ -15,4 +16,18 @@ function summary(statistic: "last" | "best") {
 test("a metric has a winner only if its direction is known", () => {
   assert.deepEqual(summary("last"), [["loss", [5, 3], 3], ["lr", [1, undefined], undefined]]);
   assert.deepEqual(summary("best"), [["loss", [1, 3], 1], ["lr", [1, undefined], undefined]]);
+});
+
+test("shards are paired and labelled by name, whatever their position", () => {
+  const shard = (label: string, index: number, loss: number) => testCurve("loss", [loss], { key: `embed[shard=${label}]:loss`, task: `a-1/embed[${index}]`, label });
+  const items = [testRun("a-1", [shard("cats", 0, 1), shard("dogs", 1, 2)]), testRun("a-2", [shard("birds", 0, 3), shard("cats", 1, 4)])];
+  assert.deepEqual(comparedMetrics(items, "last").map(({ values }) => values), [[undefined, 3], [1, 4], [2, undefined]]);
+  const labels = metricPanels(items)[0]?.curves.map(({ label }) => label);
+  assert.deepEqual(labels, ["a-1 embed[shard=cats]", "a-1 embed[shard=dogs]", "a-2 embed[shard=birds]", "a-2 embed[shard=cats]"]);
+});
+
+test("a chart's figure is the task's last report, which is ahead of its curve", () => {
+  const item = testRun("a-1", [testCurve("loss", [3, 2])]);
+  item.summary!.metrics = { loss: 1 };
+  assert.equal(metricPanels([item])[0]?.curves[0]?.latest, 1);
 });

@@ -2,7 +2,7 @@
 
 import { useMemo } from "preact/hooks";
 import type { Sweep } from "../../api";
-import { Card, Facts, LineChart, Segmented, Stats, type ChartSeries } from "../../components";
+import { Card, Facts, LineChart, Message, Segmented, Stats, type ChartSeries } from "../../components";
 import { formatDuration, formatNumber, formatPercent, plural } from "../../format";
 import { links, useParam } from "../../router";
 import { seriesColor } from "../../theme";
@@ -67,7 +67,7 @@ export function BestParameters({ sweep: { best, importance, importance_note: not
         {best ? <Facts items={Object.entries(best.params).map(([name, value]) => [name, <code key={name}>{value}</code>])} /> : <p class="muted">{absence}</p>}
         <div>
           <h3>Importance</h3>
-          {importance.length === 0 && <p class="muted">{note || "The trials are too few to tell which parameters matter."}</p>}
+          {importance.length === 0 && <p class="muted"><Message text={note || "The trials are too few to tell which parameters matter."} /></p>}
           <div class="bars importance">
             {importance.map(({ name, share }) => (
               <div key={name}>

@@ -1,15 +1,15 @@
 import { useState } from "preact/hooks";
 import type { Sweep, Trial } from "../../api";
-import { Chip, DataTable, Elapsed, EmptyState, numberOrText, sortRows, StateBadge, type Column } from "../../components";
+import { Chip, DataTable, Elapsed, EmptyState, Message, numberOrText, sortRows, StateBadge, type Column } from "../../components";
 import { columnFormat, entryOf, formatCount, formatNumber, plural } from "../../format";
 import { links, useParam } from "../../router";
 import { useSelection } from "../runs/Selection";
+import { scoredAt } from "./score";
 
 const ROWS_PER_PAGE = 200;
 
-function note({ cached, stopped_step: step, reason, score_note }: Trial, countsReports = false): string {
-  const stop = reason || (step !== undefined && (countsReports ? `stopped after ${plural(step, "report")}` : `stopped at step ${formatCount(step)}`));
-  return [cached && "cached", stop, score_note].filter(Boolean).join(", ");
+function note({ cached, reason, score_note }: Trial): string {
+  return [cached && "cached", reason, score_note].filter(Boolean).join(", ");
 }
 
 function paramColumn(name: string): Column<Trial> {
@@ -32,7 +32,6 @@ export function TrialTable({ label, sweep, trials, onHover }: TrialTableProps) {
   const [limit, setLimit] = useState(ROWS_PER_PAGE);
   const [order] = useParam("sort");
   const formatScore = columnFormat(sweep.trials.map(({ value }) => value));
-  const { metric, summary, counts_reports: countsReports } = sweep.progress ?? {};
   const curveColumn = (key: "last_value" | "best_value", title: string): Column<Trial> =>
     ({ key, title, numeric: true, class: "muted", sort: (trial) => trial[key], render: (trial) => formatScore(trial[key]) });
   const name = (trial: Trial) => (
@@ -44,11 +43,12 @@ export function TrialTable({ label, sweep, trials, onHover }: TrialTableProps) {
   const columns: Column<Trial>[] = [
     { key: "number", title: "Trial", sort: (trial) => trial.number, render: name },
     { key: "status", title: "Status", sort: (trial) => trial.status, render: (trial) => <StateBadge state={trial.status} /> },
-    { key: "value", title: summary ? `Score (${summary} ${metric})` : metric, numeric: true, sort: (trial) => trial.value, render: (trial) => <b>{formatScore(trial.value)}</b> },
+    { key: "value", title: `Score (${sweep.progress?.metric ?? ""})`, numeric: true, sort: (trial) => trial.value, render: (trial) => <b>{formatScore(trial.value)}</b> },
+    { key: "scored_at", title: "Scored at", class: "muted scored-at", render: (trial) => scoredAt(trial, sweep.progress) },
     curveColumn("last_value", "Last"),
     curveColumn("best_value", "Best"),
     ...sweep.parameters.map(paramColumn),
-    { key: "note", title: "Note", wide: true, class: "muted", render: (trial) => note(trial, countsReports) },
+    { key: "note", title: "Note", wide: true, class: "muted", render: (trial) => <Message text={note(trial)} /> },
     {
       key: "duration",
       title: "Duration",

@@ -7,7 +7,6 @@ import { useRpc, type Sweep } from "../../api";
 import { Card, Loaded, MetricCharts, Notice, Page, StateBadge, Tabs, toneOf } from "../../components";
 import { plural } from "../../format";
 import { links, runOf, useParam } from "../../router";
-import { Message } from "../run/Explanation";
 import { CompareButton } from "../runs/Selection";
 import { dimensionsOf, formatBrushes, isWithinBrushes, parseBrushes } from "./dimensions";
 import { ParallelCoordinates } from "./ParallelCoordinates";
@@ -68,7 +67,7 @@ export function SweepScreen({ stage }: { stage: string }) {
         {(sweep) => (
           <>
             {sweep.reason && <Notice tone={toneOf(sweep.state) === "bad" ? "bad" : "idle"}>{sweep.reason}</Notice>}
-            {sweep.warnings.map((warning) => <Notice key={warning}><Message text={warning} /></Notice>)}
+            {sweep.warnings.map((warning) => <Notice key={warning}>{warning}</Notice>)}
             <Headlines sweep={sweep} />
             <Tabs tabs={TABS} current={tab} />
             {tab === "curves" ? <MetricCharts targets={[sweep.name]} live={sweep.state === "running"} /> : (
