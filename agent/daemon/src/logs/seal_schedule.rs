@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 /// Maximum time that lines wait before they are sealed into the store.
 const SEAL_AFTER: Duration = Duration::from_secs(30);
-/// The waits of a worker's first metrics, so that its curves appear soon after they begin.
-const EARLY_WAITS: [Duration; 3] =
-    [Duration::from_secs(1), Duration::from_secs(3), Duration::from_secs(9)];
+/// The wait of a worker's metrics grows by this much with each seal, up to [`SEAL_AFTER`]. A curve then
+/// appears soon after it begins, and never lacks much of its length.
+const EARLY_WAIT_STEP: Duration = Duration::from_secs(1);
 /// Minimum time between two early seals of one agent. Each seal is an entry in the Raft log.
 const EARLY_SEAL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -34,7 +34,7 @@ pub(super) struct SealSchedule {
     /// GPU samples do not count here, or they would use up the early seals.
     metrics_since: Option<Instant>,
     /// The number of seals so far that included metrics.
-    metric_seals: usize,
+    metric_seals: u32,
 }
 
 impl SealSchedule {
@@ -48,15 +48,14 @@ impl SealSchedule {
     pub(super) fn is_due(&self, limit: &EarlySealLimit, now: Instant) -> bool {
         let has_waited =
             |since: Option<Instant>, wait| since.is_some_and(|start| start + wait <= now);
-        let early_wait = EARLY_WAITS.get(self.metric_seals);
+        let early_wait = EARLY_WAIT_STEP.saturating_mul(self.metric_seals + 1);
         has_waited(self.any_since, SEAL_AFTER)
-            || early_wait.is_some_and(|wait| has_waited(self.metrics_since, *wait))
-                && limit.try_acquire(now)
+            || has_waited(self.metrics_since, early_wait) && limit.try_acquire(now)
     }
 
     pub(super) fn record_sealed(&mut self) {
         self.any_since = None;
-        self.metric_seals += usize::from(self.metrics_since.take().is_some());
+        self.metric_seals += u32::from(self.metrics_since.take().is_some());
     }
 }
 
@@ -83,8 +82,8 @@ mod tests {
 
     #[test]
     fn first_metrics_are_sealed_early_whenever_they_begin() {
-        assert_eq!(seals(1, |_| true, 60), [1, 5, 15, 46]);
-        assert_eq!(seals(1, |second| second >= 40, 50), [30, 41, 45]);
+        assert_eq!(seals(1, |_| true, 60), [1, 4, 8, 13, 19, 26, 34, 43, 53]);
+        assert_eq!(seals(1, |second| second >= 40, 50), [30, 41, 44, 48]);
     }
 
     #[test]
