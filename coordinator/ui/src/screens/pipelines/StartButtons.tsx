@@ -4,13 +4,12 @@ import "./pipelines.css";
 
 import type { ComponentChildren } from "preact";
 import { useState } from "preact/hooks";
-import { refreshQueries, rpc, useRpc, type GetParametersResponse, type Parameter, type PipelineSummary, type Query, type SubmitResponse } from "../../api";
-import { CliCommand, Dialog, ErrorBox, Loading } from "../../components";
+import { ApiError, refreshQueries, rpc, useRpc, type GetParametersResponse, type Parameter, type PipelineSummary, type Query, type SubmitResponse } from "../../api";
+import { CliCommand, Dialog, ErrorBox, Loading, Message } from "../../components";
 import { links, navigate } from "../../router";
 import { roleIncludes, useRole } from "../../session";
 import { startWarnings } from "../run/startWarnings";
-import { changedParams, describeParameter, type Edits } from "./form";
-import { newUlid } from "./ulid";
+import { changedParams, describeParameter, idempotencyKey, type Edits, type FailedStart } from "./form";
 
 interface OpenerProps {
   label: string;
@@ -98,12 +97,12 @@ interface RunFormProps {
 
 function RunForm({ query, isCurrent, cli, start, onClose, children }: RunFormProps) {
   const [edits, setEdits] = useState<Edits>(new Map());
-  // One for the form, so that a second click after a lost response starts no second run.
-  const [idempotencyKey] = useState(newUlid);
   const [isPending, setPending] = useState(false);
-  const [error, setError] = useState<Error>();
+  const [failure, setFailure] = useState<FailedStart>();
   const preview = query.isLoading || query.error ? undefined : query.data;
   const params = changedParams(preview?.parameters ?? [], edits);
+  const args = [...cli, ...params.flatMap(([name, value]) => ["-p", `${name}=${value}`])];
+  const request = JSON.stringify(args);
   const canStart = preview !== undefined && isCurrent && !isPending;
   const showRun = ({ run, warnings }: SubmitResponse) => {
     startWarnings.set({ run, warnings });
@@ -114,7 +113,9 @@ function RunForm({ query, isCurrent, cli, start, onClose, children }: RunFormPro
     event.preventDefault();
     if (!canStart) return;
     setPending(true);
-    start(Object.fromEntries(params), idempotencyKey).then(showRun, setError).finally(() => setPending(false));
+    const key = idempotencyKey(request, failure);
+    const fail = (error: Error) => setFailure({ request, key, error, status: error instanceof ApiError ? error.status : 0 });
+    start(Object.fromEntries(params), key).then(showRun, fail).finally(() => setPending(false));
   };
   return (
     <form class="stack run-form" onSubmit={submit}>
@@ -124,9 +125,9 @@ function RunForm({ query, isCurrent, cli, start, onClose, children }: RunFormPro
       {preview?.parameters.map((parameter) => (
         <ParameterField key={parameter.name} parameter={parameter} value={edits.get(parameter.name) ?? parameter.value ?? ""} onChange={(value) => setEdits(new Map(edits).set(parameter.name, value))} />
       ))}
-      {preview?.no_promote && <p class="muted">Gates will judge, but nothing will be promoted or deployed: {preview.no_promote}.</p>}
-      <CliCommand args={[...cli, ...params.flatMap(([name, value]) => ["-p", `${name}=${value}`])]} />
-      {error && <ErrorBox error={error} />}
+      {preview?.no_promote && <p class="muted">Gates will judge, but nothing will be promoted or deployed: <Message text={preview.no_promote} />.</p>}
+      <CliCommand args={args} />
+      {failure?.request === request && isCurrent && !isPending && <ErrorBox error={failure.error} />}
       <div class="row dialog-buttons">
         <button type="button" onClick={onClose}>Close</button>
         <button type="submit" class="primary" disabled={!canStart}>Start</button>

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { Parameter } from "../../api/types";
-import { changedParams, describeParameter } from "./form";
+import { changedParams, describeParameter, idempotencyKey } from "./form";
 
 const parameter = (name: string, value?: string): Parameter => ({ name, value, kind: "int", choices: [], help: "", fixed: false });
 
@@ -13,4 +13,9 @@ test("only changed values of declared parameters are sent", () => {
 
 test("a limit of 0 is shown", () => {
   assert.equal(describeParameter({ ...parameter("rate"), min: 0, help: "Step size" }), "Step size · int, at least 0");
+});
+
+test("a key is used again only for the same request, and only if its outcome is unknown", () => {
+  const isReused = (request: string, status: number) => idempotencyKey(request, { request: "lr=1", key: "K", error: new Error(), status }) === "K";
+  assert.deepEqual([isReused("lr=1", 0), isReused("lr=1", 503), isReused("lr=2", 0), isReused("lr=1", 409)], [true, true, false, false]);
 });

@@ -4,7 +4,7 @@ import "../runs/runs.css";
 import "./pipelines.css";
 
 import { useRpc, type PipelineSummary, type Repository, type Run } from "../../api";
-import { Age, Card, Chip, DataTable, EmptyState, Facts, Loaded, Notice, Page, RunStateBadge, SearchInput, StateBadge, useNow, type Column } from "../../components";
+import { Age, Card, Chip, DataTable, EmptyState, Facts, Loaded, Message, Notice, Page, RunStateBadge, SearchInput, StateBadge, useNow, type Column } from "../../components";
 import { formatDuration, formatTime, plural } from "../../format";
 import { links, useParam } from "../../router";
 import { describeTrigger } from "../run/origin";
@@ -22,7 +22,7 @@ function RepositoryFindings({ repository: { problems, blocked, warnings, undeliv
   const describe = ({ error, remedy }: Repository["problems"][number]) => `${error}; ${remedy}`;
   const lines = [...problems.map(describe), ...blocked.map(({ message }) => message), ...warnings.map(describe)];
   if (undelivered > 0) lines.push(`${plural(undelivered, "status or comment", "statuses and comments")} not delivered yet`);
-  return <>{lines.map((line, index) => <div key={index}>{line}</div>)}</>;
+  return <>{lines.map((line, index) => <div key={index}><Message text={line} /></div>)}</>;
 }
 
 const REPOSITORY_COLUMNS: Column<Repository>[] = [
@@ -71,7 +71,7 @@ function PipelineCard({ pipeline, repository }: { pipeline: PipelineSummary; rep
             ["File", repository ? <><code>{file}</code> of {repository.name} <RepositoryState repository={repository} /></> : file && <code>{file}</code>],
             ["Triggers", triggers.length > 0 ? <span class="row">{triggers.map((it, index) => <Chip key={index}>{it}</Chip>)}</span> : !problem && "None: it runs when someone starts it"],
             ["Next firing", next_firing_ms > 0 && <NextFiring ms={next_firing_ms} />],
-            ["Last new data", firing && [`${firing.cause}: ${firing.state}`, firing.run, firing.reason && `(${firing.reason})`].filter(Boolean).join(" ")],
+            ["Last new data", firing && <Message text={[`${firing.cause}: ${firing.state}`, firing.run, firing.reason && `(${firing.reason})`].filter(Boolean).join(" ")} />],
           ]}
         />
       </div>
