@@ -15,11 +15,21 @@ export interface Session {
 /** `undefined` until the coordinator has answered, and `null` when logged out. */
 export const sessionStore = createStore<Session | null | undefined>(undefined);
 
+/** Why the login form or the home page is shown in place of the page that the user asked for. */
+export const sessionNotice = createStore("");
+
 export const DEFAULT_PROJECT = "default";
 
 /** Returns the project in the address, as in `/?project=vision`. Changing it reloads the page. */
 export function currentProject(): string {
   return new URLSearchParams(location.search).get("project") || DEFAULT_PROJECT;
+}
+
+/** Returns `wanted` if the user may read it, and otherwise a project that the user may read, if there is one. */
+export function readableProject({ projects, cluster_role }: Session, wanted: string): string {
+  const has = (project: string) => projects.some(({ name }) => name === project);
+  if (cluster_role || has(wanted)) return wanted;
+  return has(DEFAULT_PROJECT) ? DEFAULT_PROJECT : (projects[0]?.name ?? wanted);
 }
 
 /** Returns the user's role in the current project, or in all projects. */

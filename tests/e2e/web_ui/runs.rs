@@ -116,7 +116,7 @@ fn search_and_sort(ui: &mut WebUi, cluster: &Cluster) {
 
     ui.fill("[name=filter]", "brunch = main");
     ui.press("Enter");
-    ui.wait_for_text("did you mean `branch`?");
+    ui.wait_for_text("did you mean branch?");
     ui.fill("[name=filter]", "metrics.loss < 5");
     ui.press("Enter");
     ui.wait_for_texts(NAMES, &["fit-1", "fit-3"]);
@@ -193,7 +193,19 @@ fn one_time_link_logs_in_once_and_a_revoked_user_is_logged_out() {
     ui.log_in(&user_token(&cluster, "vera", "submitter", "vision"));
     ui.wait_for_texts(".empty .cli code", &["runyard run --project vision"]);
     assert_eq!(ui.value("location.search"), "?project=vision");
-    cluster.cli(cluster.root(), &["user", "rm", "vera"]).exits(0);
+
+    // Another tab logs in as a user of another project, which replaces the cookie.
+    let body = serde_json::json!({ "token": user_token(&cluster, "sam", "viewer", "speech") });
+    ui.value(&format!(
+        "fetch('login', {{
+            method: 'POST', headers: {{ 'content-type': 'application/json' }}, body: JSON.stringify({body})
+        }}).then((response) => response.status)"
+    ));
+    ui.wait_for_texts(".principal", &["sam"]);
+    ui.wait_for_text("You have no role in the project vision, so this page shows speech.");
+
+    cluster.cli(cluster.root(), &["user", "rm", "sam"]).exits(0);
     ui.wait_for_element("#token");
+    ui.wait_for_text("Your session has ended");
     ui.assert_harmless();
 }

@@ -1,6 +1,6 @@
 // Requests to the coordinator's HTTP API. The login cookie authenticates them.
 
-import { currentProject, sessionStore } from "../session";
+import { currentProject, sessionNotice, sessionStore } from "../session";
 import { restoreFloats, sortKeys } from "./decode";
 import { METHODS } from "./schema";
 import { timeoutMs } from "./timeouts";
@@ -50,7 +50,11 @@ export async function send(url: string, init: RequestInit = {}): Promise<Respons
     clearTimeout(timer);
   }
   if (response.ok) return response;
-  if (response.status === 401) sessionStore.set(null);
+  if (response.status === 401) {
+    // The coordinator does not say which, so as not to reveal whether a token exists.
+    if (sessionStore.get()) sessionNotice.set("Your session has ended: it expired, you logged out in another tab, or your access was revoked.");
+    sessionStore.set(null);
+  }
   const body = (await response.json().catch(() => null)) as { error?: { code: string; message: string } } | null;
   throw new ApiError(response.status, body?.error?.code ?? "unknown", body?.error?.message ?? `the coordinator returned HTTP ${response.status}`);
 }

@@ -6,9 +6,11 @@ import { postJson, useRpc, type StatusResponse } from "../api";
 import { ErrorBox, Icon, Notice } from "../components";
 import { formatTime } from "../format";
 import { href, links, useRoute } from "../router";
-import { currentProject, sessionStore, useRole, type Session } from "../session";
+import { currentProject, sessionNotice, sessionStore, useRole, type Session } from "../session";
+import { useStore } from "../store";
 import { toggleTheme, useTheme } from "../theme";
 import { useLiveEvents } from "./liveEvents";
+import { useCurrentSession } from "./Login";
 import { SECTIONS, ShortcutHelp, useShortcuts } from "./Shortcuts";
 
 function ProjectPicker({ session }: { session: Session }) {
@@ -41,8 +43,14 @@ export function Frame({ session, children }: { session: Session; children: Compo
   const isLive = useLiveEvents();
   const otherTheme = useTheme() === "dark" ? "light" : "dark";
   const role = useRole();
+  const notice = useStore(sessionNotice);
+  useCurrentSession();
   useShortcuts(() => setShowsHelp(true));
-  const logOut = () => void postJson("logout", {}).then(() => sessionStore.set(null), setLogoutError);
+  const showLogin = () => {
+    sessionNotice.set("");
+    sessionStore.set(null);
+  };
+  const logOut = () => void postJson("logout", {}).then(showLogin, setLogoutError);
   return (
     <>
       <button type="button" class="skip-link" onClick={() => document.querySelector("main")?.focus()}>Skip to the content</button>
@@ -64,6 +72,7 @@ export function Frame({ session, children }: { session: Session; children: Compo
       </header>
       <main class="stack" tabIndex={-1}>
         {logoutError && <ErrorBox error={new Error(`failed to log out: ${logoutError.message}`)} onRetry={logOut} />}
+        {notice && screen === "" && <Notice>{notice}</Notice>}
         {status && clusterWarnings(status).map((warning) => <Notice key={warning}>{warning}</Notice>)}
         {children}
       </main>

@@ -2,19 +2,42 @@
 
 import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { postJson, send, useQuery } from "../api";
-import { ErrorBox, Loading } from "../components";
+import { ErrorBox, Loading, Notice } from "../components";
 import { links, navigate, type Route } from "../router";
-import { DEFAULT_PROJECT, sessionStore, type Session } from "../session";
+import { currentProject, readableProject, sessionNotice, sessionStore, type Session } from "../session";
+import { useStore } from "../store";
+
+async function fetchSession(): Promise<Session> {
+  return (await (await send("api/v1/me")).json()) as Session;
+}
 
 async function loadSession(): Promise<null> {
-  const session = (await (await send("api/v1/me")).json()) as Session;
-  const [first] = session.projects;
-  const lacksDefault = !session.cluster_role && !session.projects.some(({ name }) => name === DEFAULT_PROJECT);
-  if (first && lacksDefault && !new URLSearchParams(location.search).get("project")) {
-    history.replaceState(null, "", `?project=${encodeURIComponent(first.name)}${location.hash}`);
+  const session = await fetchSession();
+  const wanted = currentProject();
+  const project = readableProject(session, wanted);
+  sessionNotice.set("");
+  if (project !== wanted) {
+    const wasNamed = Boolean(new URLSearchParams(location.search).get("project"));
+    history.replaceState(null, "", `?project=${encodeURIComponent(project)}${location.hash}`);
+    if (wasNamed) {
+      // In this project, the names in the address would mean other runs and models.
+      navigate(links.home(), { replace: true });
+      sessionNotice.set(`You have no role in the project ${wanted}, so this page shows ${project}.`);
+    }
   }
   sessionStore.set(session);
   return null;
+}
+
+/** Keeps the session current. All tabs share one cookie, so a login in another tab changes this tab's user. */
+export function useCurrentSession(): void {
+  useQuery(["current session"], async () => {
+    const [session, shown] = [await fetchSession(), sessionStore.get()];
+    if (!shown || JSON.stringify(session) === JSON.stringify(shown)) return null;
+    // For another user, the page starts again, without the data that it has loaded.
+    sessionStore.set(session.principal === shown.principal ? session : undefined);
+    return null;
+  });
 }
 
 /** Asks the coordinator whether the browser is logged in, until it answers. */
@@ -31,6 +54,7 @@ async function loadSsoUrl(): Promise<string | null> {
 export function Login({ route }: { route: Route }) {
   const [error, setError] = useState<Error>();
   const [isPending, setPending] = useState(false);
+  const notice = useStore(sessionNotice);
   const field = useRef<HTMLInputElement>(null);
   const code = route.screen === "login" ? route.params.get("code") : null;
   const next = route.params.get("next") ?? "";
@@ -71,6 +95,7 @@ export function Login({ route }: { route: Route }) {
       <form id="login" class="card stack" onSubmit={submit}>
         <img src="icon.svg" width={36} height={36} alt="" />
         <h1>Log in to Runyard</h1>
+        {notice && !error && <Notice>{notice}</Notice>}
         {ssoUrl && <a id="sso" class="button primary" href={`${ssoUrl}?next=${encodeURIComponent(afterSso)}`}>Log in with single sign-on</a>}
         <label class="field">
           Token

@@ -52,6 +52,7 @@ function Confirmation({ label, title, reason: asksReason, cli, perform, kind, ch
     event.preventDefault();
     if (isPending) return;
     setPending(true);
+    setError(undefined);
     perform(reason.trim()).then(onClose, setError).finally(() => {
       setPending(false);
       refreshQueries();
@@ -59,7 +60,7 @@ function Confirmation({ label, title, reason: asksReason, cli, perform, kind, ch
   };
   return (
     <Dialog title={title} onClose={onClose}>
-      <form class="stack" onSubmit={submit}>
+      <form class="stack" onSubmit={submit} onInput={() => setError(undefined)}>
         {children && <div class="muted">{children}</div>}
         {asksReason && (
           <label class="field">

@@ -10,7 +10,7 @@ export function Findings({ findings }: { findings: Finding[] }) {
   return (
     <>
       {findings.map(({ level, text, remedy }) => (
-        <Notice key={text} tone={TONES[level] ?? "neutral"}>
+        <Notice key={text} tone={TONES[level] ?? "idle"}>
           <Message text={text} />
           {remedy && <span class="advice"><Message text={remedy} /></span>}
         </Notice>

@@ -5,13 +5,15 @@ import { ApiError, type Query } from "../api";
 import { Age } from "./Age";
 import { CliCommand } from "./CliCommand";
 import { Icon } from "./Icon";
+import { Message } from "./Message";
 import type { Tone } from "./StateBadge";
 
+/** A box with a symbol. Plain text in it is shown as a `Message`. */
 export function Notice({ tone = "warn", children }: { tone?: Tone; children: ComponentChildren }) {
   return (
     <div class={`notice tone-${tone}`} role={tone === "bad" ? "alert" : "status"}>
       <Icon name={tone === "good" ? "check" : tone === "warn" || tone === "bad" ? "alert" : "clock"} />
-      <div class="grow">{children}</div>
+      <div class="grow">{typeof children === "string" ? <Message text={children} /> : children}</div>
     </div>
   );
 }
@@ -37,8 +39,8 @@ export function ErrorBox({ error, onRetry }: { error: Error; onRetry?: () => voi
   return (
     <Notice tone="bad">
       <div class="row">
-        <p class="grow error-message">
-          {error.message}
+        <p class="grow">
+          <Message text={error.message} />
           {error instanceof ApiError && ADVICE[error.code] && <span class="advice">{ADVICE[error.code]}</span>}
         </p>
         {onRetry && <button type="button" onClick={onRetry}>Try again</button>}
@@ -57,7 +59,7 @@ export function Loaded<T>({ query, children }: { query: Query<T>; children: (dat
   if (data === undefined) return error ? <ErrorBox error={error} onRetry={refresh} /> : <Loading />;
   return (
     <>
-      {error && <Notice>Last updated <Age ms={updatedMs} />: {error.message}</Notice>}
+      {error && <Notice>Last updated <Age ms={updatedMs} />: <Message text={error.message} /></Notice>}
       {children(data)}
     </>
   );
