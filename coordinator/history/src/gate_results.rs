@@ -11,7 +11,7 @@ use runyard_blobs::BlobStore;
 use runyard_evaluation::gate::{CheckRecord, ConditionKind, DecisionRecord, OnFail, Verdict};
 use runyard_pipeline_model::StageKind;
 use runyard_proto::v1;
-use runyard_state::entity::{GateVerdict, Run, Task};
+use runyard_state::entity::{GateDecision, Run, Task};
 use runyard_types::{Digest, ProjectName, StageName};
 
 /// Maximum number of records whose metrics are remembered.
@@ -20,17 +20,19 @@ const CACHED_RECORDS_MAX: usize = 20_000;
 const WAITS_MAX: u32 = 20;
 const WAIT: Duration = Duration::from_millis(50);
 
-/// Returns the result of the run's first gate that did not pass, or else of its last one with a verdict.
+/// Returns the result of the gate that decides the run, among those with a verdict.
 pub(crate) fn gate_result<'a>(
     run: &Run,
     first_task: impl Fn(&StageName) -> Option<&'a Task>,
 ) -> Option<v1::GateResult> {
-    let gates = run.pipeline.stages.iter().filter(|it| matches!(it.kind, StageKind::Gate(_)));
-    let outcomes: Vec<_> = gates
-        .filter_map(|stage| Some((&stage.name, first_task(&stage.name)?.gate.as_deref()?)))
+    let outcomes: Vec<_> = (run.pipeline.stages.iter())
+        .filter_map(|stage| {
+            let StageKind::Gate(gate) = &stage.kind else { return None };
+            Some((&stage.name, first_task(&stage.name)?.gate.as_deref()?, gate.promote.is_some()))
+        })
         .collect();
-    let not_passed = outcomes.iter().find(|(_, outcome)| outcome.verdict != GateVerdict::Pass);
-    let (stage, outcome) = not_passed.or(outcomes.last())?;
+    let gates: Vec<_> = outcomes.iter().map(|(_, it, promotes)| (it.decision, *promotes)).collect();
+    let (stage, outcome, _) = outcomes.get(deciding_gate(&gates)?)?;
 
     Some(v1::GateResult {
         stage: stage.to_string(),
@@ -39,6 +41,16 @@ pub(crate) fn gate_result<'a>(
         record: outcome.record.to_string(),
         metric: None,
     })
+}
+
+/// Returns the position of the first gate that stops the run, or else of the last that promotes, or else
+/// of the last. Each gate is given by its decision, and by whether it promotes.
+fn deciding_gate(gates: &[(GateDecision, bool)]) -> Option<usize> {
+    let stopping = gates
+        .iter()
+        .position(|(it, _)| !matches!(it, GateDecision::Passed | GateDecision::Approved));
+    let promoting = gates.iter().rposition(|(_, promotes)| *promotes);
+    stopping.or(promoting).or(gates.len().checked_sub(1))
 }
 
 /// Remembers the metric of each decision record. A record never changes.
@@ -120,4 +132,19 @@ fn whole_set_value(check: &CheckRecord) -> Option<v1::GatedMetric> {
         champion: condition.champion.filter(|_| condition.kind == ConditionKind::Margin),
         is_share: condition.is_share,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_state::entity::GateDecision::{Approved, Passed, Refused, Rejected};
+
+    use super::deciding_gate;
+
+    #[test]
+    fn approved_holdout_does_not_hide_the_gate_that_decides() {
+        assert_eq!(deciding_gate(&[(Approved, false), (Refused, true)]), Some(1));
+        assert_eq!(deciding_gate(&[(Approved, false), (Passed, true), (Passed, false)]), Some(1));
+        assert_eq!(deciding_gate(&[(Rejected, false), (Passed, true)]), Some(0));
+        assert_eq!(deciding_gate(&[]), None);
+    }
 }

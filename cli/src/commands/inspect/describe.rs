@@ -21,7 +21,6 @@ pub(crate) use model_version::{
 };
 pub(crate) use node::NodeView;
 pub(crate) use outcomes::{count_cell, success_cell};
-pub(crate) use rollout::describe_alarm;
 pub(crate) use run_view::{RunView, describe_endpoints, short_commit};
 pub(crate) use serving::{DeploymentView, ModelView, describe_failed_rollout};
 pub(crate) use sweep::task_rows;

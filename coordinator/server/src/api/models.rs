@@ -2,6 +2,7 @@
 
 mod api_keys;
 mod capture_view;
+mod deployment_findings;
 mod deployment_view;
 pub(super) mod gate_override;
 mod labels;
@@ -281,7 +282,7 @@ runyard_requests::grpc_service!(
             &self,
             request: Request<ListDeploymentsRequest>,
         ) -> Result<Response<ListDeploymentsResponse>, Status> {
-            authentication::request_principal(&self.ctx.replicated, &request)?;
+            let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
             let project = names::parse_project(&request.get_ref().project)?;
 
             let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
@@ -290,7 +291,11 @@ runyard_requests::grpc_service!(
                 .deployments
                 .values()
                 .filter(|deployment| deployment.project == project && !deployment.is_removed())
-                .map(|deployment| deployment_view::deployment(&self.ctx, &view.state, deployment))
+                .map(|deployment| {
+                    let mut item = deployment_view::deployment(&self.ctx, &view.state, deployment);
+                    deployment_findings::add(&view.state, deployment, &principal.name, &mut item);
+                    item
+                })
                 .collect();
             Ok(Response::new(ListDeploymentsResponse { index: view.index, items }))
         }
@@ -299,7 +304,7 @@ runyard_requests::grpc_service!(
             &self,
             request: Request<GetDeploymentRequest>,
         ) -> Result<Response<Deployment>, Status> {
-            authentication::request_principal(&self.ctx.replicated, &request)?;
+            let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
             let request = request.into_inner();
             let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
             let mut response =
@@ -309,6 +314,7 @@ runyard_requests::grpc_service!(
             let advice = crate::api::runs::hotfix::deployment_advice(&self.ctx, deployment).await;
             response.get_mut().hotfix_advice = advice.unwrap_or_default();
             response.get_mut().still_serving = rollback::still_serving(&view.state, deployment);
+            deployment_findings::add(&view.state, deployment, &principal.name, response.get_mut());
             Ok(response)
         }
 

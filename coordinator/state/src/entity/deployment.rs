@@ -417,7 +417,7 @@ impl Revision {
     }
 
     /// Returns whether the revision's pipeline goes on to deploy the model elsewhere.
-    pub(crate) fn is_staging(&self) -> bool {
+    pub fn is_staging(&self) -> bool {
         self.release.as_ref().is_some_and(|release| release.is_staging)
     }
 }

@@ -7,7 +7,6 @@ use runyard_output::{
     Cell, Column, RenderOptions, Table, age, count, escape_controls, number, time,
 };
 use runyard_proto::v1;
-use runyard_types::states::AlarmKind;
 
 use super::capture::{describe_rows, exact_percent, labelled_share};
 use crate::commands::data::datasets::column_ranking;
@@ -42,26 +41,6 @@ pub(super) fn render_live(report: &v1::LiveReport, options: &RenderOptions) -> S
         ));
     }
     text
-}
-
-/// Returns whether a look raised `alarm`, and a later one has measured the same thing and found it well.
-pub(super) fn no_longer_finds(report: &v1::LiveReport, alarm: &v1::RevisionAlarm) -> bool {
-    let is_well = match AlarmKind::parse(&alarm.kind) {
-        Some(AlarmKind::Quality) => {
-            // An alarm from before state version 7 names no metric, so it can be about any.
-            let metrics = report.quality.iter().flat_map(|quality| &quality.metrics);
-            let suspects = Vec::from_iter(
-                metrics.filter(|it| alarm.metric.is_empty() || it.name == alarm.metric),
-            );
-            !suspects.is_empty() && suspects.iter().all(|it| it.recent.is_some() && !it.has_fallen)
-        }
-        Some(AlarmKind::Drift) => {
-            report.drift.iter().any(|it| !it.has_drifted && it.unavailable_reason.is_empty())
-        }
-        // A replaced model is not tested again.
-        Some(AlarmKind::Gateway | AlarmKind::ReplacedModel) | None => false,
-    };
-    is_well && report.computed_ms > alarm.at_ms
 }
 
 fn render_quality(model: &str, quality: &v1::LiveQuality, options: &RenderOptions) -> String {
@@ -277,44 +256,6 @@ mod tests {
             "note: it is a sample",
         ] {
             assert!(text.contains(part), "`{part}` is missing in {text}");
-        }
-    }
-
-    #[test]
-    fn alarm_is_over_only_if_a_later_look_measured_its_metric_as_well() {
-        let metric = |name: &str, recent, has_fallen| v1::LiveMetric {
-            name: name.into(),
-            recent,
-            has_fallen,
-            ..Default::default()
-        };
-        let metrics = [
-            metric("well", estimate(0.9), false),
-            metric("fallen", estimate(0.5), true),
-            metric("unmeasured", None, false),
-        ];
-        let is_over = |kind: &str, name: &str, at_ms, metrics: &[v1::LiveMetric]| {
-            let report = v1::LiveReport {
-                computed_ms: 6,
-                quality: Some(v1::LiveQuality { metrics: metrics.to_vec(), ..Default::default() }),
-                drift: Some(v1::LiveDrift::default()),
-                ..Default::default()
-            };
-            let (kind, metric) = (kind.to_owned(), name.to_owned());
-            no_longer_finds(
-                &report,
-                &v1::RevisionAlarm { kind, metric, at_ms, ..Default::default() },
-            )
-        };
-
-        assert!(is_over("quality", "well", 5, &metrics) && is_over("drift", "", 5, &metrics));
-        assert!(!is_over("quality", "well", 7, &metrics));
-        assert!(is_over("quality", "", 5, &metrics[..1]));
-        for name in ["fallen", "unmeasured", "absent", ""] {
-            assert!(!is_over("quality", name, 5, &metrics), "{name}");
-        }
-        for kind in ["gateway", "replaced_model", ""] {
-            assert!(!is_over(kind, "well", 5, &metrics), "{kind}");
         }
     }
 

@@ -38,15 +38,6 @@ pub(super) fn describe_steps(rollout: &v1::Rollout) -> String {
     if parts.is_empty() { String::new() } else { format!("{} → 100%", parts.join(" → ")) }
 }
 
-/// Returns what the serving revision's alarm found and did, and when it was raised.
-pub(crate) fn describe_alarm(deployment: &v1::Deployment) -> Option<(String, u64)> {
-    let alarm = revision(deployment, deployment.serving_revision)?.alarm.as_ref()?;
-    let is_over =
-        deployment.live.as_ref().is_some_and(|it| super::live::no_longer_finds(it, alarm));
-    let status = if is_over { "the latest look no longer finds this: " } else { "" };
-    Some((format!("{status}{}; {}", alarm.reason, alarm.action), alarm.at_ms))
-}
-
 pub(super) fn describe_autoscaling(deployment: &v1::Deployment) -> Option<String> {
     let serving = revision(deployment, deployment.serving_revision)?;
     let v1::Autoscaling { min, max, target_concurrency, replicas } = serving.autoscaling?;

@@ -6,7 +6,7 @@ use runyard_output::{
     json_of, shorten, tone,
 };
 use runyard_proto::v1;
-use runyard_types::states::{ReleaseState, RevisionState, TaskStatus, VersionStatus};
+use runyard_types::states::{ReleaseState, TaskStatus, VersionStatus};
 use serde_json::Value;
 
 use super::model_version::{format_key_values, version_cell};
@@ -146,20 +146,7 @@ fn describe_alias(alias: &v1::Alias, options: &RenderOptions) -> String {
 /// Describes the latest rollout, if it failed or was rolled back. The serving
 /// revision does not show this, because it may have been restarted since.
 pub(crate) fn describe_failed_rollout(deployment: &v1::Deployment) -> Option<String> {
-    let has_failed = |revision: &v1::Revision| {
-        RevisionState::parse(&revision.state).is_some_and(RevisionState::is_failure)
-    };
-    let is_restart = |revision: &v1::Revision| {
-        let mut earlier =
-            deployment.revisions.iter().take_while(|previous| previous.number < revision.number);
-        revision.run.is_empty()
-            && earlier.any(|previous| {
-                previous.model_version == revision.model_version && !has_failed(previous)
-            })
-    };
-
-    let mut newest_first = deployment.revisions.iter().rev();
-    let newest = newest_first.find(|revision| has_failed(revision) || !is_restart(revision))?;
+    let newest = deployment.failed_rollouts().next()?;
     Some(format!("revision {} {}", newest.number, newest.describe_failure()?))
 }
 
@@ -253,17 +240,24 @@ impl Printable for DeploymentView {
             format!("{}@{}", deployment.model, deployment.alias)
         };
         let waiting = deployment.waiting_release.as_ref().map(|release| release.status.clone());
-        let alarm = rollout::describe_alarm(deployment)
+        let alarm = deployment
+            .describe_alarm()
             .map(|(alarm, at_ms)| format!("{alarm} ({})", age(options.now_ms, at_ms)));
         let (state_tone, state) = health::state_with_health(
             &deployment.state,
             deployment.describe_condition().unwrap_or_default(),
         );
 
+        let stop = deployment.stopped_release.clone().unwrap_or_default();
+        let tier = if deployment.tier == "staging" { "staging" } else { "" };
+
         let mut fields = vec![
             ("deployment", deployment.name.clone()),
+            ("tier", tier.to_owned()),
             ("state", format!("{} {state}", state_tone.glyph())),
             ("health", deployment.health_reason.clone()),
+            ("release", stop.text),
+            ("remedy", stop.remedy),
             (
                 "pinned",
                 capture::without_replay_summary(deployment, &describe_pins(&deployment.pins)),
@@ -468,7 +462,7 @@ mod tests {
             revisions: vec![
                 revision(1, "retired", "shop-1"),
                 revision(2, "failed", "shop-2"),
-                revision(3, "serving", ""),
+                v1::Revision { restarts: 1, ..revision(3, "serving", "shop-1") },
             ],
             ..Default::default()
         };

@@ -43,7 +43,8 @@ fn check_deployment(deployment: &v1::Deployment) -> Option<HostCheck> {
     let remedy = format!("see `runyard why {name}`");
     match DeploymentHealth::parse(health) {
         Some(DeploymentHealth::Healthy | DeploymentHealth::Asleep | DeploymentHealth::Waiting) => {
-            None
+            let stop = deployment.stopped_release.clone()?;
+            deployment.needs_rollback().then(|| HostCheck::warn(CHECK, stop.text, stop.remedy))
         }
         Some(DeploymentHealth::Down) => Some(HostCheck::fail(CHECK, finding, remedy)),
         Some(DeploymentHealth::Degraded | DeploymentHealth::Failing) | None => {

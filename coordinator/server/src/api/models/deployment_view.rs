@@ -37,6 +37,7 @@ pub(super) fn deployment(
     let shown_revision = rolling
         .or_else(|| deployment.serving.and_then(|number| deployment.revision(number)))
         .or(newest);
+    let is_staging = shown_revision.is_some_and(Revision::is_staging);
     let protocol = shown_revision.map(|revision| revision.spec.protocol).unwrap_or_default();
     let addresses =
         if protocol == Protocol::None { Vec::new() } else { deployment_urls(state, deployment) };
@@ -103,6 +104,11 @@ pub(super) fn deployment(
         gateways_keeping_keys: gateways_keeping_keys(&ctx.soft_state, state, deployment),
         required_approval: (deployment.approval.as_ref())
             .map_or_else(String::new, |approval| approval.role.as_str().to_owned()),
+        tier: if is_staging { "staging" } else { "production" }.to_owned(),
+        stopped_release: super::deployment_findings::stopped_release(state, deployment, is_staging),
+        summary: String::new(),
+        findings: Vec::new(),
+        can_roll_back: false,
         live: None,
         warnings: Vec::new(),
         status: String::new(),
@@ -189,9 +195,18 @@ fn revision(
     let is_live = revision.state.wants_replicas();
     let live_reports = if is_live { reports.as_slice() } else { &[] };
     let replicas = || state.replicas(&deployment.project, &deployment.name, revision.number);
+    let release = state.release_of(&deployment.project, revision);
+    let original = super::rollback::original_number(deployment, revision);
+    // A restart has no deploy task, and serves the release of an earlier run.
+    let run = match &revision.task {
+        Some(task) => task.run(),
+        None if revision.may_be_restart() => release.and_then(|release| release.run.as_ref()),
+        None => None,
+    };
 
     v1::Revision {
         number: revision.number,
+        restarts: if original < revision.number { original } else { 0 },
         failure: String::new(),
         model: revision.spec.model.to_string(),
         latency_ms: sum_by_key(reports.iter().flat_map(|report| &report.latency_ms)),
@@ -207,10 +222,7 @@ fn revision(
         },
         replicas_to_restart: replicas().filter(|task| revision.must_restart(task)).count() as u32,
         model_version: revision.spec.model_version,
-        commit: state
-            .release_of(&deployment.project, revision)
-            .map(|release| release.commit.clone())
-            .unwrap_or_default(),
+        commit: release.map(|release| release.commit.clone()).unwrap_or_default(),
         model_root: revision.spec.model_root.to_string(),
         code_root: revision.spec.code_root.map(|root| root.to_string()).unwrap_or_default(),
         state: revision.state.as_str().to_owned(),
@@ -254,13 +266,7 @@ fn revision(
         e_value: reports.iter().map(|report| report.e_value).fold(0.0, f64::max),
         created_ms: revision.created_at.0,
         reason: revision.reason.clone(),
-        // The run of the deploy task that created the revision.
-        run: revision
-            .task
-            .as_ref()
-            .and_then(|task| task.run())
-            .map(ToString::to_string)
-            .unwrap_or_default(),
+        run: run.map(ToString::to_string).unwrap_or_default(),
         image: revision.spec.image.as_ref().map(ToString::to_string).unwrap_or_default(),
         git_commits: (revision.spec.python.iter().flat_map(|python| &python.git_commits))
             .map(|(key, commit)| (without_credentials(key), commit.clone()))

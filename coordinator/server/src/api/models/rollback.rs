@@ -141,7 +141,7 @@ pub(super) fn newer_target_note(deployment: &Deployment, from: u32) -> Option<St
 }
 
 /// Returns the number of the revision that `revision` restarts, or else its own.
-fn original_number(deployment: &Deployment, revision: &Revision) -> u32 {
+pub(super) fn original_number(deployment: &Deployment, revision: &Revision) -> u32 {
     let release_of = |revision: &Revision| revision.release.as_ref().map(|release| release.number);
     let original = deployment.current_revisions().iter().find(|earlier| {
         revision.may_be_restart()

@@ -69,6 +69,38 @@ async fn scale_and_restart_warn_when_there_is_no_room() {
 }
 
 #[tokio::test]
+async fn restart_of_the_first_revision_cannot_be_rolled_back() {
+    let mut env = StateFixture::new();
+    env.model();
+    for number in [1, 2] {
+        env.deploy(0, None);
+        env.advance(number, runyard_state::RevisionStep::Serving);
+    }
+    env.advance(1, runyard_state::RevisionStep::Retire);
+    let can_roll_back = |env: &StateFixture| {
+        let deployment = env.state.deployments.values().next().expect("a deployment");
+        let mut view = Deployment::default();
+        deployment_findings::add(&env.state, deployment, "ann", &mut view);
+        view.can_roll_back
+    };
+    assert!(can_roll_back(&env));
+
+    env.ok(Command::Rollback(Rollback {
+        project: runyard_types::ProjectName::default_project(),
+        deployment: "digits".parse().expect("a name"),
+        to: None,
+        principal: "ann".into(),
+        reason: "errors".into(),
+    }));
+    env.advance(3, runyard_state::RevisionStep::Serving);
+    assert!(!can_roll_back(&env));
+
+    let (server, models) = start(env).await;
+    let shown = get(&server, &models).await;
+    assert_eq!((shown.revisions[2].restarts, shown.tier.as_str()), (1, "production"));
+}
+
+#[tokio::test]
 async fn replica_is_ready_only_in_the_rotation_of_a_connected_gateway() {
     let (server, models) = start(serving_fixture()).await;
     let assert_ready = async |expected: bool| {

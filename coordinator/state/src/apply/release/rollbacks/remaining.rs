@@ -27,33 +27,47 @@ impl State {
         project: &ProjectName,
         subject: ReleaseSubject<'_>,
     ) -> Vec<String> {
-        let describe = |deployment: &Deployment, live: &Revision| {
-            let cause = self.describe_stop(project, live)?;
-            if !self.concerns(project, subject, live) {
-                return None;
-            }
-
-            let verb = if live.state.is_rolling() { "is rolling out" } else { "still serves" };
-            let Revision { number, spec: RevisionSpec { model, model_version, .. }, .. } = live;
-            let withdrawn = self.name_weights(project, live, |it| self.is_withdrawn(project, it));
-            let what = match self.releasing_run(project, live) {
-                _ if !withdrawn.is_empty() => format!("{withdrawn} (revision {number})"),
-                Some(run) => {
-                    format!("the release of {run} (revision {number}, {model}@{model_version})")
-                }
-                None => format!("{model}@{model_version} (revision {number})"),
-            };
-            let finding = format!("{} {verb} {what}, {cause}", deployment.name);
-            Some([finding, self.advise_leaving(deployment, live)])
-        };
-
         let lines = self.deployments_in(project).filter_map(|deployment| {
-            let rolling = deployment.rolling_revision();
-            let is_leaving = rolling.is_some_and(|it| is_recreated_by_rollback(deployment, it));
-            let serving = if is_leaving { None } else { deployment.serving_revision() };
-            rolling.into_iter().chain(serving).find_map(|live| describe(deployment, live))
+            live_revisions(deployment).find_map(|live| {
+                let cause = self.describe_stop(project, live)?;
+                let is_named = self.concerns(project, subject, live);
+                is_named.then(|| self.describe_remaining(deployment, live, &cause))
+            })
         });
         lines.flatten().collect()
+    }
+
+    /// Returns the two lines about `deployment` itself, if it still serves a stopped release, and
+    /// whether that release or its weights were taken back, rather than having failed elsewhere.
+    pub fn describe_stopped_release(&self, deployment: &Deployment) -> Option<([String; 2], bool)> {
+        let project = &deployment.project;
+        live_revisions(deployment).find_map(|live| {
+            let cause = self.describe_stop(project, live)?;
+            let is_taken_back = self.rolled_back_in(project, live).is_some()
+                || self.has_withdrawn_weights(project, live);
+            Some((self.describe_remaining(deployment, live, &cause), is_taken_back))
+        })
+    }
+
+    fn describe_remaining(
+        &self,
+        deployment: &Deployment,
+        live: &Revision,
+        cause: &str,
+    ) -> [String; 2] {
+        let project = &deployment.project;
+        let verb = if live.state.is_rolling() { "is rolling out" } else { "still serves" };
+        let Revision { number, spec: RevisionSpec { model, model_version, .. }, .. } = live;
+        let withdrawn = self.name_weights(project, live, |it| self.is_withdrawn(project, it));
+        let what = match self.releasing_run(project, live) {
+            _ if !withdrawn.is_empty() => format!("{withdrawn} (revision {number})"),
+            Some(run) => {
+                format!("the release of {run} (revision {number}, {model}@{model_version})")
+            }
+            None => format!("{model}@{model_version} (revision {number})"),
+        };
+        let finding = format!("{} {verb} {what}, {cause}", deployment.name);
+        [finding, self.advise_leaving(deployment, live)]
     }
 
     /// Returns two lines if the rollback of revision `from` has left the weights as they were.
@@ -318,6 +332,14 @@ impl State {
         let named = [model].into_iter().chain(inputs).filter(|(_, root)| is_named(*root));
         named.map(|(name, _)| name).collect::<Vec<_>>().join(" and ")
     }
+}
+
+/// Returns the rolling revision, and then the serving one unless a rollback is replacing it.
+fn live_revisions(deployment: &Deployment) -> impl Iterator<Item = &Revision> {
+    let rolling = deployment.rolling_revision();
+    let is_leaving = rolling.is_some_and(|it| is_recreated_by_rollback(deployment, it));
+    let serving = if is_leaving { None } else { deployment.serving_revision() };
+    rolling.into_iter().chain(serving)
 }
 
 impl Revision {

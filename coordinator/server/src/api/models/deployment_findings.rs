@@ -1,0 +1,158 @@
+//! Says what a deployment serves, what is wrong with it, and what to do about that.
+
+use runyard_proto::v1::{self, Finding};
+use runyard_state::entity::Deployment;
+use runyard_state::{Command, Rollback, State};
+use runyard_types::FrozenText;
+use runyard_types::states::DeploymentHealth;
+
+const FAIL: &str = "fail";
+const WARN: &str = "warn";
+const NOTE: &str = "note";
+const FAILED_ROLLOUTS_MAX: usize = 3;
+
+/// Returns the finding that the deployment still serves a release that was stopped.
+pub(super) fn stopped_release(
+    state: &State,
+    deployment: &Deployment,
+    is_staging: bool,
+) -> Option<Finding> {
+    let ([text, remedy], is_taken_back) = state.describe_stopped_release(deployment)?;
+    let level = if is_taken_back && !is_staging { FAIL } else { WARN };
+    Some(Finding { remedy, ..finding(level, text) })
+}
+
+/// Fills in the fields that depend on the rest of `view`, and on the caller.
+pub(super) fn add(state: &State, deployment: &Deployment, caller: &str, view: &mut v1::Deployment) {
+    view.summary = summary(view);
+    view.findings = findings(view);
+
+    let rollback = Rollback {
+        project: deployment.project.clone(),
+        deployment: deployment.name.clone(),
+        to: None,
+        principal: caller.to_owned(),
+        reason: String::new(),
+    };
+    view.can_roll_back = state.dry_run(Command::Rollback(rollback)).is_ok();
+}
+
+fn summary(view: &v1::Deployment) -> String {
+    let Some(serving) = view.serving() else { return "no revision is serving".to_owned() };
+    let label = label(serving);
+    if view.health == DeploymentHealth::Down {
+        format!("{label} should be serving")
+    } else if view.is_asleep_or_waiting() {
+        format!("{label} is {}", view.health)
+    } else if view.published {
+        format!("{label} was published")
+    } else {
+        let ready = serving.replicas.iter().filter(|replica| replica.ready).count();
+        format!("{label} is serving; ready replicas: {ready}")
+    }
+}
+
+fn findings(view: &v1::Deployment) -> Vec<Finding> {
+    let mut all: Vec<Finding> = health(view).into_iter().collect();
+    all.extend(view.describe_alarm().map(|(alarm, _)| finding(FAIL, format!("alarm: {alarm}"))));
+    all.extend(view.stopped_release.clone());
+    let failures = view.failed_rollouts().take(FAILED_ROLLOUTS_MAX);
+    all.extend(failures.filter_map(|revision| failed_rollout(view, revision)));
+
+    // Each deployment has two lines, and this one's may be among them.
+    let mut lines = view.still_serving.iter().cloned();
+    while let (Some(text), Some(remedy)) = (lines.next(), lines.next()) {
+        if all.iter().all(|it| it.text != text) {
+            all.push(Finding { remedy, ..finding(WARN, text) });
+        }
+    }
+
+    let level = if view.rollout.is_some() { NOTE } else { WARN };
+    all.extend(view.production_differences.iter().map(|text| finding(level, text.clone())));
+    all.sort_by_key(|it| (it.level != FAIL, it.level != WARN));
+    all
+}
+
+fn health(view: &v1::Deployment) -> Option<Finding> {
+    let v1::Deployment { name, health, health_reason, serving_revision, .. } = view;
+    let level = match DeploymentHealth::parse(health)? {
+        DeploymentHealth::Healthy => return None,
+        DeploymentHealth::Asleep | DeploymentHealth::Waiting => NOTE,
+        DeploymentHealth::Degraded => WARN,
+        DeploymentHealth::Down | DeploymentHealth::Failing => FAIL,
+    };
+
+    let mut found = finding(level, format!("{name} is {health}: {health_reason}"));
+    if level == FAIL && *serving_revision > 0 {
+        found.remedy = format!(
+            "`runyard logs {name}@{serving_revision}` shows its output, and `--previous` that before a crash"
+        );
+    }
+    Some(found)
+}
+
+fn failed_rollout(view: &v1::Deployment, revision: &v1::Revision) -> Option<Finding> {
+    let reason = revision.reason.as_str();
+    // A rollback's pin is shown beside the findings, and quotes the reason.
+    let is_quoted = view.pins.iter().any(|pin| pin.from_rollback && pin.message.contains(reason));
+    let cause = match FrozenText::RolledBack.split(reason) {
+        Some((_, cause)) => cause.to_owned(),
+        None if reason.is_empty() || is_quoted => String::new(),
+        None => format!(": {reason}"),
+    };
+    let level = if view.serving_revision == 0 && view.rollout.is_none() { FAIL } else { WARN };
+    Some(finding(level, format!("{} {}{cause}", label(revision), revision.describe_failure()?)))
+}
+
+fn label(revision: &v1::Revision) -> String {
+    match revision.run.as_str() {
+        "" => format!("revision {}", revision.number),
+        run => format!("revision {} (run {run})", revision.number),
+    }
+}
+
+fn finding(level: &str, text: String) -> Finding {
+    Finding { level: level.to_owned(), text, remedy: String::new() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn revision(number: u32, state: &str) -> v1::Revision {
+        let (run, reason) = (format!("train-{number}"), "wrong labels".to_owned());
+        v1::Revision { number, state: state.into(), run, reason, ..Default::default() }
+    }
+
+    fn lines(view: &v1::Deployment) -> Vec<String> {
+        findings(view).iter().map(|it| format!("{}: {}", it.level, it.text)).collect()
+    }
+
+    #[test]
+    fn rollback_is_a_finding_until_a_later_release_serves() {
+        let restart = v1::Revision { restarts: 1, ..revision(3, "serving") };
+        let revisions = vec![revision(1, "retired"), revision(2, "rolled_back"), restart];
+        let mut view = v1::Deployment { serving_revision: 3, revisions, ..Default::default() };
+        assert_eq!(summary(&view), "revision 3 (run train-3) is serving; ready replicas: 0");
+        assert_eq!(lines(&view), ["warn: revision 2 (run train-2) was rolled back: wrong labels"]);
+
+        view.revisions.push(revision(4, "serving"));
+        assert_eq!(lines(&view), [""; 0]);
+    }
+
+    #[test]
+    fn stopped_release_comes_before_sleep_and_is_named_once() {
+        let view = v1::Deployment {
+            name: "us".into(),
+            health: "asleep".into(),
+            health_reason: "scaled to zero".into(),
+            stopped_release: Some(finding(FAIL, "us serves".into())),
+            still_serving: ["eu serves", "fix eu", "us serves", "fix us"].map(String::from).into(),
+            ..Default::default()
+        };
+
+        let expected = ["fail: us serves", "warn: eu serves", "note: us is asleep: scaled to zero"];
+        assert_eq!(lines(&view), expected);
+        assert_eq!(findings(&view)[1].remedy, "fix eu");
+    }
+}
