@@ -48,6 +48,7 @@ fn operator_approves_a_deploy_stage_and_steers_its_rollout() {
     ui.go("/deployments/served?tab=revisions");
     ui.wait_for_texts(&column("traffic"), &["5%", "95%"]);
     ui.wait_for_texts("[aria-label=Watch] td:first-child", &["errors", "latency"]);
+    ui.wait_for_texts(".rollout .stats > div:first-child a", &["served@2"]);
     assert_eq!(ui.perform("Pause", None), "runyard deploy pause served");
     ui.wait_for_texts(".rollout .state", &["paused"]);
     ui.perform("Resume", None);
@@ -126,6 +127,7 @@ fn deployment_shows_each_revisions_traffic_and_only_an_operator_rolls_it_back() 
     cluster.cli(&folder, &["unpin", "served"]).exits(0);
     cluster.cli(&folder, &["run", "--wait", "-p", "kind=three"]).exits(0);
     ui.wait_for_texts(&column("state"), &["serving", "rolled back", "warm"]);
+    ui.wait_until("document.querySelector('.row-action button').getBoundingClientRect().right < 800");
     assert_eq!(ui.perform("Roll back to this", None), "runyard rollback served --to 1");
     wait_for_answer("one");
     let entries = ["vera refused served", "olga ok served", "olga ok served"];

@@ -6,7 +6,7 @@ export type Tone = "good" | "bad" | "busy" | "warn" | "idle";
 
 const STATES: [Tone, IconName, string[]][] = [
   ["good", "check", ["succeeded", "complete", "serving", "ready", "ok", "pass", "passed", "promoted", "approved", "live", "healthy", "published"]],
-  ["bad", "cross", ["failed", "failure", "error", "lost", "rolled_back", "wedged", "rejected", "refused", "fail", "down", "alarm", "failing"]],
+  ["bad", "cross", ["failed", "failure", "error", "lost", "rolled_back", "wedged", "rejected", "refused", "fail", "down", "alarm", "needs_rollback", "failing"]],
   ["busy", "spinner", ["running", "starting", "preparing", "publishing", "canary", "warming", "placed"]],
   ["warn", "alert", ["unknown", "unreachable", "draining", "drained", "cordoned", "inconclusive", "cannot_test", "waiting_approval", "overridden", "degraded"]],
   ["idle", "clock", ["queued", "waiting", "pending"]],

@@ -1,10 +1,9 @@
 // What a deployment records of its traffic, and what it had to skip.
 
 import type { Deployment } from "../../api";
-import { Age, Card, CliCommand, Facts, Notice } from "../../components";
+import { Age, Card, CliCommand, Facts, Message, Notice } from "../../components";
 import { formatBytes, formatDuration, formatPercent, plural } from "../../format";
 import { links } from "../../router";
-import { Message } from "../run/Explanation";
 import { describeRows, describeSkips, describeUnkeptUploads } from "./capture";
 
 export function CaptureCard({ deployment: { name, capture } }: { deployment: Deployment }) {

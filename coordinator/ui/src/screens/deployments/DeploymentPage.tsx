@@ -1,27 +1,25 @@
 // One deployment: its present state, and its history in tabs.
 
-import { useRpc, type Deployment, type Revision } from "../../api";
-import { Age, CopyButton, Loaded, Notice, Page, StateBadge, Stats, Tabs } from "../../components";
-import { plural } from "../../format";
+import { useRpc, type Deployment } from "../../api";
+import { CopyButton, Findings, Loaded, Notice, Page, Tabs } from "../../components";
 import { links, useRoute } from "../../router";
 import { Releases } from "../models/Releases";
-import { RunLink, ShortHash, SLOW_POLL, SubjectHistory } from "../models/shared";
+import { RunLink, SLOW_POLL, SubjectHistory } from "../models/shared";
 import { CaptureCard } from "./CaptureCard";
-import { HealthNotices, ReleaseNotices } from "./Concerns";
 import { LiveCards } from "./LiveCards";
-import { describeFailures, total } from "./outcomes";
-import { Percentile, readyReplicas, RequestCount, ServedModels, SuccessRate } from "./parts";
-import { PinButton } from "./Pins";
+import { DeploymentBadges } from "./parts";
+import { PinButton, Pins } from "./Pins";
+import { QueuedReplica } from "./QueuedReplica";
 import { RELEASES_LOADED, ReleaseTrendCard } from "./ReleaseTrend";
 import { ReplayCard } from "./ReplayCard";
 import { Revisions } from "./Revisions";
+import { RevisionStats } from "./RevisionStats";
 import { RollbackButton } from "./Rollback";
-import { canRollBack, servingRevision } from "./rollout";
+import { servingRevision } from "./rollout";
 import { RolloutCard } from "./RolloutCard";
 import { StartingReplica } from "./StartingReplica";
 import { hasGatewayTraffic } from "./status";
 import { chosenTab, TABS } from "./tabs";
-import { formatTokens } from "./tokens";
 import { TrafficCharts } from "./TrafficCharts";
 import { WaitingReleaseNotice } from "./WaitingRelease";
 import { FeedbackCard, WatchSignals } from "./Watch";
@@ -34,17 +32,19 @@ export function DeploymentPage({ name }: { name: string }) {
     <Page
       title={name}
       crumbs={[{ label: "Deployments", href: links.deployment() }]}
-      badge={deployment && <StateBadge state={deployment.status} />}
+      badge={deployment && <DeploymentBadges deployment={deployment} />}
       subtitle={deployment && <Subtitle deployment={deployment} />}
       cli={["deploy", "get", name]}
-      actions={deployment && <><PinButton name={deployment.name} pins={deployment.pins} />{canRollBack(deployment) && <RollbackButton deployment={deployment} />}</>}
+      actions={deployment && <><PinButton name={deployment.name} pins={deployment.pins} /><RollbackButton deployment={deployment} /></>}
     >
       <Loaded query={query}>
         {(shown) => (
           <>
-            <HealthNotices deployment={shown} />
+            <Findings findings={shown.findings} />
+            <Pins pins={shown.pins} />
             <WaitingReleaseNotice deployment={shown} />
             <RolloutCard deployment={shown} />
+            <QueuedReplica deployment={shown} />
             <StartingReplica deployment={shown} />
             <Tabs tabs={TABS.map((it) => ({ ...it, href: links.deployment(name, { tab: it.id }) }))} current={tab} />
             {tab === "" && <Overview deployment={shown} updatedMs={query.updatedMs} />}
@@ -78,10 +78,9 @@ function Overview({ deployment, updatedMs }: { deployment: Deployment; updatedMs
   const waiting = releases.data?.items.filter(({ state, run }) => state === "waiting" && run && run !== rollingRun);
   return (
     <>
-      <ReleaseNotices deployment={deployment} />
       {waiting?.map(({ run }) => <Notice key={run} tone="busy">The release of <RunLink run={run} /> waits for approval.</Notice>)}
-      {serving ? <ServingStats deployment={deployment} serving={serving} /> : <Notice tone="idle">No revision is live.</Notice>}
-      {serving?.unproven && hasGatewayTraffic(deployment) && canRollBack(deployment, serving) && (
+      {serving ? <RevisionStats deployment={deployment} revision={serving} /> : <Notice tone="idle">No revision is live.</Notice>}
+      {serving?.unproven && hasGatewayTraffic(deployment) && deployment.can_roll_back && (
         <p class="muted">Revision {serving.number} has answered few requests so far, so any alarm rolls it back.</p>
       )}
       <ReleaseTrendCard releases={releases} />
@@ -89,29 +88,5 @@ function Overview({ deployment, updatedMs }: { deployment: Deployment; updatedMs
       {deployment.live && <LiveCards report={deployment.live} />}
       <CaptureCard deployment={deployment} />
     </>
-  );
-}
-
-function ServingStats({ deployment, serving }: { deployment: Deployment; serving: Revision }) {
-  const { published, health } = deployment;
-  const { autoscaling, tokens, run, commit, errors, replicas_to_restart } = serving;
-  const git = useRpc("Runs/Get", run && commit ? { run } : null, { intervalMs: 0 }).data?.git;
-  const hasTraffic = hasGatewayTraffic(deployment);
-  const isStreamed = tokens && total(tokens.first_token_ms) > 0;
-  const scaling = replicas_to_restart > 0 ? `${replicas_to_restart} still to restart` : autoscaling && `scales from ${autoscaling.min} to ${autoscaling.max}`;
-  // Gateways of release 0.2.0 report only errors.
-  const failures = describeFailures(serving.outcomes) || (errors > 0 && plural(errors, "error"));
-  return (
-    <Stats
-      items={[
-        ["Live model", <ServedModels revision={serving} />, <>revision {serving.number}, created <Age ms={serving.created_ms} /></>],
-        ["Released by", run && <RunLink run={run} />, commit && <>commit <ShortHash hash={commit} />{git?.dirty && " with uncommitted changes"}</>],
-        ["Replicas ready", !published && <span class={health === "down" && !serving.replicas.some((it) => it.ready) ? "bad" : undefined}>{readyReplicas(serving)}</span>, scaling],
-        ["Requests", hasTraffic && <RequestCount revision={serving} />, "to this revision"],
-        ["Succeeded", hasTraffic && <SuccessRate revision={serving} health={health} />, failures],
-        ["p95 latency", hasTraffic && <Percentile revision={isStreamed ? { latency_ms: tokens.first_token_ms } : serving} percent={95} />, isStreamed ? "to a stream's first token" : "to the first byte"],
-        ["Tokens generated", tokens && formatTokens(tokens.completion_tokens, tokens), tokens && `${formatTokens(tokens.prompt_tokens, tokens)} in prompts`],
-      ]}
-    />
   );
 }

@@ -1,12 +1,11 @@
 // The gate's metrics on labelled traffic, and the drift of the inputs from the training data.
 
 import type { LiveDrift, LiveMetric, LiveQuality, LiveReport } from "../../api";
-import { Age, Card, Chip, LineChart } from "../../components";
+import { Age, Card, Chip, LineChart, Message } from "../../components";
 import { formatCount, formatPercent, plural } from "../../format";
 import { formatExact, formatValue } from "../gate/figures";
 import { parseComparison } from "../run/drift";
 import { ComparisonCard } from "../run/DriftCards";
-import { Message } from "../run/Explanation";
 import { describeInterval, describeRows, metricSeries } from "./capture";
 
 export function LiveCards({ report }: { report: LiveReport }) {

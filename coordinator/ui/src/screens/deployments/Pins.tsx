@@ -1,8 +1,7 @@
 // The pins that make releases wait, and the buttons that set and remove one.
 
 import { rpc, useRpc, type ReleasePin } from "../../api";
-import { ActionButton, Loaded, Notice } from "../../components";
-import { Message } from "../run/Explanation";
+import { ActionButton, Loaded, Message, Notice } from "../../components";
 
 /** Absent once a user has pinned `name`. A rollback's pin ends with the next approval, so it can still be made to last. */
 export function PinButton({ name, pins }: { name: string; pins: ReleasePin[] }) {
@@ -47,5 +46,5 @@ function PinNotice({ pin: { name, message } }: { pin: ReleasePin }) {
 
 function UnpinEffects({ name }: { name: string }) {
   const query = useRpc("Models/Unpin", { name, restore: !name, dry_run: true }, { intervalMs: 0 });
-  return <Loaded query={query}>{({ notes }) => <ul>{notes.map((note) => <li key={note}>{note}</li>)}</ul>}</Loaded>;
+  return <Loaded query={query}>{({ notes }) => <ul>{notes.map((note) => <li key={note}><Message text={note} /></li>)}</ul>}</Loaded>;
 }

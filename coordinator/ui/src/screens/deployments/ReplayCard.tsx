@@ -1,9 +1,8 @@
 // The newest replay of captured requests, also if it stopped its revision.
 
 import type { Deployment, ReplayChange, ReplayFailure, ReplayField } from "../../api";
-import { Card, DataTable, StateBadge, type Column, type Tone } from "../../components";
+import { Card, DataTable, Message, StateBadge, type Column, type Tone } from "../../components";
 import { entryOf, formatCount, formatNumber } from "../../format";
-import { Message } from "../run/Explanation";
 
 const TONES: Record<string, Tone> = { running: "busy", passed: "good", failed: "bad" };
 

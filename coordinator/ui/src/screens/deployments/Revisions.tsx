@@ -1,7 +1,7 @@
 // A deployment's revisions, and the replicas of one of them.
 
 import type { Deployment, Replica, Revision } from "../../api";
-import { Age, Card, CliCommand, DataTable, Facts, StateBadge, type Column } from "../../components";
+import { Age, Card, CliCommand, DataTable, Facts, Message, StateBadge, type Column } from "../../components";
 import { formatCount, formatNumber } from "../../format";
 import { hrefWith, links, useParam } from "../../router";
 import { pairChips, RunLink, ShortHash } from "../models/shared";
@@ -28,6 +28,7 @@ export function Revisions({ deployment }: { deployment: Deployment }) {
       render: ({ number }) => <a href={hrefWith({ revision: number })}><span class="swatch" style={{ background: `var(${revisionColor(number)})` }} /> <b>{number}</b></a>,
     },
     { key: "state", title: "State", render: (it) => <StateBadge state={["down", "asleep", "waiting"].includes(deployment.health) && it.state === "serving" ? deployment.health : it.state} /> },
+    { key: "action", title: "", class: "row-action", render: (it) => targets.includes(it) && <RollbackButton deployment={deployment} to={it} /> },
     { key: "model", title: "Model", render: (it) => <ModelLink revision={it} /> },
     { key: "traffic", title: "Traffic", numeric: true, render: (it) => `${it.weight_permille / 10}%` },
     { key: "requests", title: "Requests", numeric: true, render: (it) => <RequestCount revision={it} /> },
@@ -35,9 +36,8 @@ export function Revisions({ deployment }: { deployment: Deployment }) {
     { key: "success", title: "Succeeded", numeric: true, render: (it) => <SuccessRate revision={it} health={deployment.health} /> },
     ...[50, 95, 99].map((percent) => ({ key: `p${percent}`, title: `p${percent}`, numeric: true, render: (it: Revision) => <Percentile revision={it} percent={percent} /> })),
     { key: "latency", title: "", render: (it) => <LatencyBars revision={it} /> },
-    { key: "reason", title: "Reason", wide: true, class: "muted", render: (it) => <span class={it === selected ? "prose" : "clamped"}>{it.reason}</span> },
+    { key: "reason", title: "Reason", wide: true, class: "muted", render: (it) => <span class={it === selected ? "prose" : "clamped"}><Message text={it.reason} /></span> },
     { key: "age", title: "Created", class: "muted", render: (it) => <Age ms={it.created_ms} /> },
-    { key: "action", title: "", class: "row-action", render: (it) => targets.includes(it) && <RollbackButton deployment={deployment} to={it} /> },
   ];
   const shownColumns = columns
     .filter(({ numeric, key }) => hasGatewayTraffic(deployment) || !(numeric || key === "latency"))
@@ -45,7 +45,7 @@ export function Revisions({ deployment }: { deployment: Deployment }) {
   const shown = extent === "all" ? all : all.filter((it, at) => at < REVISIONS_SHOWN || it === selected || it.weight_permille > 0);
   return (
     <>
-      <Card title="Revisions" flush>
+      <Card title="Revisions" actions={hasGatewayTraffic(deployment) && <span class="muted small">Counted since the gateways started</span>} flush>
         <DataTable label="Revisions" columns={shownColumns} rows={shown} rowKey={(it) => it.number} rowClass={(it) => (it === selected ? "selected" : undefined)} />
         {all.length > REVISIONS_SHOWN && (
           <div class="table-foot">
@@ -77,6 +77,8 @@ function RevisionDetails({ deployment: { name, published }, revision }: { deploy
         items={[
           ["Model", <><ModelLink revision={revision} /> <span class="muted"><ShortHash hash={revision.model_root} /></span></>],
           ["Run", run && <RunLink run={run} />],
+          ["Commit", revision.commit && <ShortHash hash={revision.commit} />],
+          ["Restart of", revision.restarts > 0 && `revision ${revision.restarts}`],
           ["Input models", pairChips(revision.input_models)],
           ["Tokens", revision.tokens && describeTokens(revision.tokens)],
           ["Code", code_root && <ShortHash hash={code_root} />],

@@ -13,6 +13,7 @@ export function RollbackButton({ deployment, to }: { deployment: Deployment; to?
   const from = revisionToUndo(deployment);
   if (!from) return null;
   if (deployment.rolling_back_from) return <UndoRollbackButton name={name} leaving={deployment.rolling_back_from} />;
+  if (!to && !deployment.can_roll_back) return null;
 
   const target = to ?? defaultTarget(deployment);
   const takeover = !target

@@ -2,10 +2,10 @@
 
 import { Fragment } from "preact";
 import { rpc, type Deployment, type Rollout } from "../../api";
-import { ActionButton, Card, Chip, StateBadge } from "../../components";
+import { ActionButton, Card, Chip, Message, StateBadge } from "../../components";
 import { formatDuration } from "../../format";
-import { Message } from "../run/Explanation";
 import { TrafficSplit } from "./parts";
+import { RevisionStats } from "./RevisionStats";
 import { describeStep, promoterRole } from "./rolloutSteps";
 import { hasGatewayTraffic, rolloutStatus } from "./status";
 
@@ -13,10 +13,12 @@ export function RolloutCard({ deployment }: { deployment: Deployment }) {
   const { rollout, name } = deployment;
   if (!rollout) return null;
   const { revision, steps, step, paused_by, awaits_approval, held_reason, hold_left_ms } = rollout;
+  const rolling = deployment.revisions.find((it) => it.number === revision);
   const wait = paused_by ? "paused" : awaits_approval ? "waiting_approval" : held_reason && "waiting_for_evidence";
   return (
     <Card title={`Rollout of revision ${revision}`} actions={<RolloutActions name={name} rollout={rollout} />} class="rollout">
       <div class="stack">
+        {rolling && <RevisionStats deployment={deployment} revision={rolling} />}
         <div class="row">
           {wait && <StateBadge state={wait} tone="warn" />}
           <span><Message text={rolloutStatus(rollout)} />{hold_left_ms > 0 && `; ${formatDuration(hold_left_ms)} of its hold left`}</span>

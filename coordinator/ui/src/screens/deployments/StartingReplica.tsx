@@ -1,11 +1,10 @@
 // Why a replica that runs is not ready yet, with the end of its log.
 
 import type { Deployment } from "../../api";
-import { Card } from "../../components";
+import { Card, Message } from "../../components";
 import { plural } from "../../format";
 import { LogTail } from "../../logs/LogTail";
 import { links } from "../../router";
-import { Message } from "../run/Explanation";
 
 const LOG_LINES = 12;
 

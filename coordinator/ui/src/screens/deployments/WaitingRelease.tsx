@@ -1,9 +1,8 @@
 // A moved alias that a deployment follows only after an approval.
 
 import { rpc, type Deployment, type WaitingRelease } from "../../api";
-import { ActionButton, Notice } from "../../components";
+import { ActionButton, Message, Notice } from "../../components";
 import type { Role } from "../../session";
-import { Message } from "../run/Explanation";
 import { approvableRelease } from "./rollout";
 import { withoutCommand } from "./status";
 

@@ -1,7 +1,7 @@
 // The tests that compare a revision with its predecessor.
 
 import type { Deployment, WatchSignal } from "../../api";
-import { Card, DataTable, Facts, type Column } from "../../components";
+import { Card, DataTable, Facts, Message, type Column } from "../../components";
 import { formatCount } from "../../format";
 import { feedbackFacts } from "./feedback";
 import { revisionToUndo } from "./rollout";
@@ -10,7 +10,7 @@ const COLUMNS: Column<WatchSignal>[] = [
   { key: "name", title: "Signal", render: (it) => it.name },
   { key: "samples", title: "Samples", numeric: true, render: (it) => formatCount(it.samples) },
   { key: "evidence", title: "Evidence", numeric: true, render: ({ evidence }) => <span class={evidence >= 1 ? "bad" : undefined}>{Math.floor(evidence * 100)}%</span> },
-  { key: "detail", title: "Detail", wide: true, class: "muted", render: (it) => (it.blind_reason ? <span class="warn">blind: {it.blind_reason}</span> : it.detail) },
+  { key: "detail", title: "Detail", wide: true, class: "muted", render: (it) => (it.blind_reason ? <span class="warn">blind: <Message text={it.blind_reason} /></span> : <Message text={it.detail} />) },
 ];
 
 /** Shows the tests of the revision that is rolling out, or else of the serving one. */
@@ -18,7 +18,7 @@ export function WatchSignals({ deployment }: { deployment: Deployment }) {
   const revision = revisionToUndo(deployment);
   if (!revision?.signals.length) return null;
   return (
-    <Card title={`Watch of revision ${revision.number}`} actions={<span class="muted small">100% evidence raises the alarm</span>} flush>
+    <Card title={`Watch of revision ${revision.number}`} actions={<span class="muted small">100% evidence raises the alarm. Times omit the wait for a replica</span>} flush>
       <DataTable label="Watch" columns={COLUMNS} rows={revision.signals} rowKey={(it) => it.name} />
     </Card>
   );

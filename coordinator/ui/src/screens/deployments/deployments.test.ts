@@ -66,3 +66,9 @@ test("no revision is a target while a rollback's target starts", () => {
 
   assert.deepEqual(rollbackTargets({ revisions, serving_revision: 2, rolling_back_from: 2 } as Deployment), []);
 });
+
+test("a restart cannot be rolled back to the revision that it restarts", () => {
+  const revisions = ["retired", "retired", "rolled_back", "serving"].map((state, at) => ({ number: at + 1, state, restarts: at === 3 ? 2 : 0 }));
+
+  assert.deepEqual(rollbackTargets({ revisions, serving_revision: 4 } as Deployment).map((it) => it.number), [1]);
+});

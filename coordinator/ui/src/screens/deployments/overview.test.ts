@@ -1,13 +1,13 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import type { Deployment, Release, TokenStats } from "../../api/types";
+import type { Deployment, Release, UsageResponse } from "../../api/types";
 import { lastDayTotals } from "./lastDay";
 import { describeFailures } from "./outcomes";
-import { describeFailedRollouts } from "./status";
 import { chosenTab } from "./tabs";
 import { formatTokens } from "./tokens";
 import { liveValue, newestPoints, releaseTrends } from "./trend";
+import { usageOf } from "./usage";
 
 const deployment = (fields: object) => ({ state: "serving", revisions: [], pins: [], ...fields }) as unknown as Deployment;
 const release = (state: string, value: number, metric = "f1") => ({ state, metrics: ["overall", "slices"].map((check) => ({ check, metric, value })) }) as Release;
@@ -25,10 +25,11 @@ test("a live release without a gate has no value", () => {
   assert.deepEqual(releaseTrends([{ ...release("live", 0), metrics: [] }, release("replaced", 1)]).map(liveValue), [undefined]);
 });
 
-test("each rollback's reason is given, unless a pin gives it", () => {
-  const revisions = [{ number: 2, run: "x-2", failure: "was rolled back", reason: "errors" }, { number: 3, run: "x-3", failure: "was rolled back", reason: "slow" }];
-  assert.deepEqual(describeFailedRollouts(deployment({ revisions })), ["Revision 3 was rolled back: slow", "Revision 2 was rolled back: errors"]);
-  assert.deepEqual(describeFailedRollouts(deployment({ revisions, pins: [{ from_rollback: true, message: "rolled back by olga: slow" }] })), ["Revision 2 was rolled back: errors"]);
+test("requests and tokens are the deployment's sums in the usage report", () => {
+  const items = [["p", "chat"], ["p", "chat"], ["p", "other"], ["q", "chat"]].map(([project, deployment]) => ({ project, deployment, requests: 3, prompt_tokens: 5, completion_tokens: 7, uncounted_answers: 0 }));
+  const chat = deployment({ project: "p", name: "chat" });
+  assert.deepEqual(usageOf({ requests: { items } } as UsageResponse, chat), { requests: 6, prompt_tokens: 10, completion_tokens: 14, uncounted_answers: 0 });
+  assert.equal(usageOf({} as UsageResponse, chat), undefined);
 });
 
 test("a link without a tab leads to what it names", () => {
@@ -44,6 +45,6 @@ test("the last day's totals are those of one revision, or of all", () => {
 });
 
 test("a sum of tokens says when answers are missing from it", () => {
-  const format = (sum: number, uncounted_answers: number) => formatTokens(sum, { uncounted_answers } as TokenStats);
+  const format = (sum: number, uncounted_answers: number) => formatTokens(sum, { uncounted_answers });
   assert.deepEqual([format(1200, 0), format(7, 1), format(0, 1)], ["1,200", "over 7", "unknown"]);
 });

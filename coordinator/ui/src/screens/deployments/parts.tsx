@@ -1,18 +1,22 @@
 // Figures of a revision that several tables show.
 
 import type { Deployment, Revision } from "../../api";
+import { Chip, StateBadge } from "../../components";
 import { formatCount, formatPercent, plural } from "../../format";
 import { links } from "../../router";
 import { seriesColor } from "../../theme";
 import { bucketLabel, latencyBuckets, percentileBucket } from "./latency";
 import { failedRatio, successLabel, total } from "./outcomes";
-import { isReported } from "./traffic";
 
 /** The palette's colours that suggest no verdict, as red and green do, in an order in which neighbours contrast. */
 const COLORS = [0, 1, 4, 6];
 
 export function revisionColor(number: number): string {
   return seriesColor(COLORS[(number - 1) % COLORS.length] ?? 0);
+}
+
+export function DeploymentBadges({ deployment: { status, tier } }: { deployment: Deployment }) {
+  return <><StateBadge state={status} />{tier === "staging" && <> <Chip>staging</Chip></>}</>;
 }
 
 export function ModelLink({ revision: { model, model_version } }: { revision: Revision }) {
@@ -38,11 +42,10 @@ function requestCounts({ requests, errors, outcomes }: Revision): { requests: nu
   return { requests: requests + unavailable, errors: errors + unavailable };
 }
 
-export function RequestCount({ revision }: { revision: Revision }) {
-  const isCurrent = revision.weight_permille === 0 || isReported(revision);
-  if (isCurrent) return <>{formatCount(requestCounts(revision).requests)}</>;
-  const why = "No gateway reports on this revision now";
-  return revision.requests > 0 ? <span title={why}>≥ {formatCount(revision.requests)}</span> : <Unknown why={why} />;
+/** Shows what the gateways have counted since they started, or else the last stored count. */
+export function RequestCount({ revision: { requests, outcomes } }: { revision: Revision }) {
+  const counted = total(outcomes);
+  return counted === 0 && requests > 0 ? <span title="The last stored count">≥ {formatCount(requests)}</span> : <>{formatCount(counted)}</>;
 }
 
 export function ErrorRate({ revision }: { revision: Revision }) {

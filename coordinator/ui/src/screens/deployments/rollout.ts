@@ -15,28 +15,19 @@ export function revisionToUndo(deployment: Deployment): Revision | undefined {
   return deployment.revisions.findLast(isRolling) ?? servingRevision(deployment);
 }
 
-/** Returns the revisions that can be named in a rollback, newest first. A rollout can return only to a running one. */
+/** Returns the revisions that can be named in a rollback, newest first. A rollout can return only to a running one, and nothing to what it restarts. */
 export function rollbackTargets(deployment: Deployment): Revision[] {
   const from = revisionToUndo(deployment);
   if (!from || deployment.rolling_back_from) return [];
   const states = isRolling(from) ? ["serving", "warm"] : ["warm", "retired"];
-  return deployment.revisions.filter((it) => it.number < from.number && states.includes(it.state)).reverse();
+  const original = (it: Revision) => it.restarts || it.number;
+  return deployment.revisions.filter((it) => it.number < from.number && states.includes(it.state) && original(it) !== original(from)).reverse();
 }
 
 /** Returns the running revision that takes over if none is named. Without one, the coordinator restarts an earlier revision. */
 export function defaultTarget(deployment: Deployment): Revision | undefined {
   const targets = rollbackTargets(deployment);
   return targets.find((it) => it.state === "serving") ?? targets.find((it) => it.state === "warm");
-}
-
-/** Returns the revisions that runs created after their last good one, newest first. Each failed or was rolled back. */
-export function failedRollouts({ revisions }: Deployment): Revision[] {
-  const ofRuns = revisions.filter((it) => it.run !== "");
-  return ofRuns.slice(ofRuns.findLastIndex((it) => !it.failure) + 1).reverse();
-}
-
-export function canRollBack(deployment: Deployment, from = revisionToUndo(deployment)): boolean {
-  return deployment.revisions.some((it) => from && it.number < from.number && ["serving", "warm", "retired"].includes(it.state));
 }
 
 /** Returns the waiting release, except during a rollout: the same request would promote that rollout instead. */

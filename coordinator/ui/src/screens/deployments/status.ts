@@ -1,34 +1,18 @@
-// Chooses among the coordinator's words for a deployment's condition.
+// Chooses among the coordinator's words for a deployment.
 
-import type { Deployment, Revision, Rollout } from "../../api/types";
-import { failedRollouts } from "./rollout";
-
-const FAILURES_SHOWN = 3;
+import type { Deployment, Rollout } from "../../api/types";
 
 export function hasGatewayTraffic({ published, protocol }: Deployment): boolean {
   return !published && protocol !== "none";
 }
 
-export function isUnhealthy({ health }: Deployment): boolean {
-  return Boolean(health) && !["healthy", "asleep", "waiting"].includes(health);
+export function hasFinding({ findings }: Deployment, level: "fail" | "warn"): boolean {
+  return findings.some((it) => it.level === level);
 }
 
-function rolloutProblem({ number, failure }: Revision): string {
-  return `Revision ${number} ${failure}`;
-}
-
-/** Says why the newest rollouts are not live. It leaves out a reason that a pin or a newer revision gives. */
-export function describeFailedRollouts(deployment: Deployment): string[] {
-  return failedRollouts(deployment)
-    .filter(({ reason }, at, all) => all.findIndex((it) => it.reason === reason) === at)
-    .filter(({ reason }) => !reason || !deployment.pins.some((it) => it.from_rollback && it.message.includes(reason)))
-    .slice(0, FAILURES_SHOWN)
-    .map((it) => [rolloutProblem(it), it.reason].filter(Boolean).join(": "));
-}
-
-/** Returns a few words on what the badge does not say. */
-export function mainConcern(deployment: Deployment): string {
-  return [...deployment.status_notes.map(capitalized), ...failedRollouts(deployment).slice(0, 1).map(rolloutProblem)].join(". ");
+export function byUrgency(deployments: Deployment[]): Deployment[] {
+  const urgency = (it: Deployment) => (hasFinding(it, "fail") ? 0 : hasFinding(it, "warn") ? 1 : 2);
+  return deployments.toSorted((a, b) => urgency(a) - urgency(b));
 }
 
 /** Removes the command that ends a status, for places where a button does the same. */

@@ -4,7 +4,7 @@ import type { TokenStats } from "../../api/types";
 import { formatCount, plural } from "../../format";
 
 /** Formats one of the sums, which lack the answers that gave no counts. */
-export function formatTokens(sum: number, { uncounted_answers }: TokenStats): string {
+export function formatTokens(sum: number, { uncounted_answers }: Pick<TokenStats, "uncounted_answers">): string {
   if (uncounted_answers === 0) return formatCount(sum);
   return sum === 0 ? "unknown" : `over ${formatCount(sum)}`;
 }

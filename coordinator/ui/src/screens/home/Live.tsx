@@ -3,21 +3,20 @@
 import type { ComponentChildren } from "preact";
 import { useEffect, useState } from "preact/hooks";
 import { rpc, useQuery, useRpc, type Deployment, type Model, type Release } from "../../api";
-import { ActionButton, Age, Chip, Notice, StateBadge } from "../../components";
+import { ActionButton, Age, Chip, Findings, Message, Notice } from "../../components";
 import { formatCount } from "../../format";
 import { links } from "../../router";
-import { HealthNotices, ReleaseNotices } from "../deployments/Concerns";
 import { lastDayTotals } from "../deployments/lastDay";
-import { Percentile, readyReplicas, ServedModels, SuccessRate, TrafficSplit, Unknown } from "../deployments/parts";
+import { DeploymentBadges, Percentile, readyReplicas, ServedModels, SuccessRate, TrafficSplit, Unknown } from "../deployments/parts";
 import { PinButton, Pins } from "../deployments/Pins";
+import { QueuedReplica } from "../deployments/QueuedReplica";
 import { formatLiveValue, RELEASES_LOADED, TrendPlot } from "../deployments/ReleaseTrend";
 import { RollbackButton } from "../deployments/Rollback";
-import { canRollBack, servingRevision } from "../deployments/rollout";
-import { hasGatewayTraffic } from "../deployments/status";
+import { servingRevision } from "../deployments/rollout";
+import { byUrgency, hasGatewayTraffic } from "../deployments/status";
 import { releaseTrends } from "../deployments/trend";
-import { Message } from "../run/Explanation";
 import { isHeld } from "./decisions";
-import { byUrgency, isWithdrawn, undeployedChampions, type Champion } from "./production";
+import { isWithdrawn, undeployedChampions, type Champion } from "./production";
 import { Section } from "./Section";
 
 const ITEMS_SHOWN = 8;
@@ -41,16 +40,18 @@ export function Live({ deployments, models }: { deployments: Deployment[]; model
 function DeploymentItem({ deployment }: { deployment: Deployment }) {
   const { name, pins, published, rollout, capture } = deployment;
   const serving = servingRevision(deployment);
+  const rolling = deployment.revisions.find((it) => it.number === rollout?.revision);
   return (
     <li>
       <div class="live-head">
-        <h3><a href={links.deployment(name)}>{name}</a><StateBadge state={deployment.status} /></h3>
+        <h3><a href={links.deployment(name)}>{name}</a><DeploymentBadges deployment={deployment} /></h3>
         <p class="muted live-model">
           {serving ? <><ServedModels revision={serving} /> · created <Age ms={serving.created_ms} />{!published && ` · ${readyReplicas(serving)} replicas ready`}</> : "No revision is live"}
         </p>
-        <div class="row"><PinButton name={name} pins={pins} />{canRollBack(deployment) && <RollbackButton deployment={deployment} />}</div>
+        <div class="row"><PinButton name={name} pins={pins} /><RollbackButton deployment={deployment} /></div>
       </div>
-      <HealthNotices deployment={deployment} />
+      <Findings findings={deployment.findings} />
+      <QueuedReplica deployment={deployment} />
       {serving && (
         <div class="live-figures">
           <DeploymentMetric name={name} revision={serving.number} />
@@ -58,9 +59,9 @@ function DeploymentItem({ deployment }: { deployment: Deployment }) {
         </div>
       )}
       {rollout && serving && hasGatewayTraffic(deployment) && <TrafficSplit deployment={deployment} />}
-      {rollout && !isHeld(rollout) && <Notice tone="busy"><Message text={rollout.status} /></Notice>}
+      {rollout && !isHeld(rollout) && <Notice tone="busy">{rolling && <><ServedModels revision={rolling} />: </>}<Message text={rollout.status} /></Notice>}
       {capture?.problem && <Notice><Message text={capture.problem} /></Notice>}
-      <ReleaseNotices deployment={deployment} />
+      <Pins pins={pins} />
     </li>
   );
 }

@@ -3,7 +3,7 @@
 import type { ComponentChildren } from "preact";
 import { useMemo } from "preact/hooks";
 import { useRpc, type Run } from "../../api";
-import { Age, Loaded } from "../../components";
+import { Age, Loaded, Message } from "../../components";
 import { plural } from "../../format";
 import { links } from "../../router";
 import { roleIncludes, useRole, type Role } from "../../session";
@@ -14,9 +14,9 @@ import { ApproveReleaseButton } from "../deployments/WaitingRelease";
 import { parseRecord } from "../gate/record";
 import { DecisionButtons } from "../gate/Verdict";
 import { ApproveRunButton, describeApprovalRequest } from "../run/Actions";
-import { Message } from "../run/Explanation";
 import { Objections, StageDecisionButtons } from "../run/StageApproval";
 import { gatesBefore, type Decision } from "./decisions";
+import { ExperimentMark } from "./ExperimentMark";
 import { Section } from "./Section";
 
 const ITEMS_SHOWN = 5;
@@ -90,7 +90,7 @@ function useGate(task: string) {
 
 function GateEvidence({ run, stage }: { run: string; stage: string }) {
   const { query } = useGate(`${run}/${stage}`);
-  return <p>{query.data?.sentence} <a href={links.gate(`${run}/${stage}`)}>See {stage}</a></p>;
+  return <p><Message text={query.data?.sentence ?? ""} /> <a href={links.gate(`${run}/${stage}`)}>See {stage}</a></p>;
 }
 
 function GateItem({ run, stage, role }: { run: Run; stage: string; role: Role }) {
@@ -101,7 +101,7 @@ function GateItem({ run, stage, role }: { run: Run; stage: string; role: Role })
   const buttons = gate?.decision === "waiting" && <DecisionButtons key={[gate.record, ...gate.objections].join()} gate={gate} candidate={record?.candidate.label ?? task} />;
   return (
     <Item title={task} href={links.gate(task)} run={run} role={role} buttons={buttons}>
-      <Loaded query={query}>{({ sentence, reason, objections }) => <><p>{sentence || reason}</p><Objections messages={objections} /></>}</Loaded>
+      <Loaded query={query}>{({ sentence, reason, objections }) => <><p><Message text={sentence || reason} /></p><Objections messages={objections} /></>}</Loaded>
     </Item>
   );
 }
@@ -121,6 +121,7 @@ function Item({ title, href, run, role, buttons, children }: ItemProps) {
   return (
     <li>
       <h3><a href={href}>{title}</a><span class="truncate muted" title={subject}>{subject}</span></h3>
+      {run && <ExperimentMark run={run} />}
       {children}
       <div class="row">
         <span class="muted small">{run && <>{run.principal} · <Age ms={run.created_ms} /></>}</span>

@@ -2,11 +2,12 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 
 import type { Deployment, Model, Release, Run } from "../../api/types";
-import { awaitsOwnDecision, findDecisions, gateChangeCandidates, gatesBefore } from "./decisions";
-import { byUrgency, countStates, describeProblems, isWithdrawn, undeployedChampions, type Champion } from "./production";
+import { byUrgency } from "../deployments/status";
+import { awaitsOwnDecision, experimentLabel, findDecisions, gateChangeCandidates, gatesBefore } from "./decisions";
+import { countStates, describeProblems, isWithdrawn, undeployedChampions, type Champion } from "./production";
 
 const run = (name: string, fields: object) => ({ name, stages: [], ...fields }) as unknown as Run;
-const deployment = (name: string, fields: object = {}) => ({ name, state: "serving", health: "healthy", revisions: [], ...fields }) as unknown as Deployment;
+const deployment = (name: string, fields: object = {}) => ({ name, state: "serving", health: "healthy", revisions: [], findings: [], ...fields }) as unknown as Deployment;
 const gate = { name: "gate", kind: "gate", state: "running", reason_kind: "awaits_approver" };
 
 test("each kind of decision is found once, with its role", () => {
@@ -36,9 +37,15 @@ test("only a pull request's newest run can need approval of its gates", () => {
 });
 
 test("the worst deployment comes first and is named", () => {
-  const all = [deployment("a"), deployment("b", { status: "alarm" }), deployment("c", { status: "down" })];
-  assert.deepEqual(byUrgency(all).map((it) => it.name), ["c", "b", "a"]);
-  assert.deepEqual([1, 2, 3].map((count) => describeProblems(all.slice(0, count))), ["", "b raised an alarm", "c is down, and 1 other has a problem"]);
+  const found = (name: string, status: string, level: string) => deployment(name, { status, findings: [{ level }] });
+  const all = [found("a", "asleep", "note"), found("eu", "healthy", "warn"), found("us", "needs_rollback", "fail"), found("d", "down", "fail")];
+  assert.deepEqual(byUrgency(all).map((it) => it.name), ["us", "d", "eu", "a"]);
+  assert.deepEqual([2, 3, 4].map((count) => describeProblems(all.slice(0, count))), ["", "us: needs rollback", "us: needs rollback, and 1 other has a problem"]);
+});
+
+test("an experiment is marked, and so is one that releases", () => {
+  const runs = [{ experiment: "" }, { experiment: "branch idea", no_promote: "an experiment" }, { experiment: "branch idea", no_promote: "" }];
+  assert.deepEqual(runs.map((fields) => experimentLabel(run("x-1", fields))), ["", "experiment", "experiment that releases"]);
 });
 
 test("the summary counts each state", () => {

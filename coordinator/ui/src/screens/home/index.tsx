@@ -1,13 +1,14 @@
 // The home page: what is live and whether it is healthy, what waits for the user, and what is running.
 
 import { useQuery, useRpc, type Query, type Run } from "../../api";
-import { Age, Card, Elapsed, EmptyState, ErrorBox, Loaded, Notice, Page, StateIcon, toneOf } from "../../components";
+import { Age, Card, Elapsed, EmptyState, ErrorBox, Loaded, Message, Notice, Page, StateIcon, toneOf } from "../../components";
 import { plural } from "../../format";
 import { links } from "../../router";
 import { roleIncludes, useRole } from "../../session";
 import { SLOW_POLL } from "../models/shared";
 import { RunCell } from "../runs/RunCell";
 import { awaitsOwnDecision, findDecisions } from "./decisions";
+import { ExperimentMark } from "./ExperimentMark";
 import { Live } from "./Live";
 import { loadFinishedRuns, loadGateChanges, loadOverview, type ProjectOverview } from "./load";
 import { countStates, describeProblems } from "./production";
@@ -41,12 +42,13 @@ function Sections({ overview: { deployments, models, active }, finished, gateCha
   const running = active.filter((run) => !awaitsOwnDecision(run)).sort((a, b) => Number(a.state === "queued") - Number(b.state === "queued"));
   const problems = describeProblems(deployments);
   const states = deployments.map((it) => (it.rollout ? "rolling out" : it.status)).sort();
+  const tone = states.includes("degraded") || deployments.some((it) => it.stopped_release) ? "warn" : states.every((it) => toneOf(it) === "good") ? "good" : "busy";
   const failedSearch = [gateChanges, finished].find((it) => it.error && !it.data);
   const runItems = (runs: Run[]) => runs.map((run) => <RunItem key={run.name} run={run} />);
   return (
     <>
       <p class="home-summary">
-        {deployments.length > 0 && <span class={problems ? "tone-bad" : states.every((it) => toneOf(it) === "good") ? "tone-good" : "tone-busy"}>{problems || countStates("deployment", states)}</span>}
+        {deployments.length > 0 && <span class={problems ? "tone-bad" : `tone-${tone}`}>{problems || countStates("deployment", states)}</span>}
         <span class={mine.length > 0 ? "tone-warn" : "tone-idle"}>{mine.length > 0 ? plural(mine.length, "decision waits", "decisions wait") : "Nothing waits"} for you</span>
         {running.length > 0 && <span class="tone-busy">{countStates("run", running.map(({ state }) => (state === "running" ? "in progress" : state)))}</span>}
       </p>
@@ -70,7 +72,7 @@ function RepositoryProblems() {
   const repositories = useRpc("Pipelines/List", {}, { isSettled: () => true }).data?.repositories ?? [];
   const notices = repositories.map(({ name, paused, problems, problems_persist, blocked }) => {
     const problem = (problems_persist && problems[0]?.error) || blocked.find((it) => it.affects_releases)?.message;
-    return !paused && problem && <Notice key={name}><a href={links.pipelines()}>Repository {name}</a> needs attention: {problem}</Notice>;
+    return !paused && problem && <Notice key={name}><a href={links.pipelines()}>Repository {name}</a> needs attention: <Message text={problem} /></Notice>;
   });
   return <>{notices}</>;
 }
@@ -80,7 +82,7 @@ function RunItem({ run }: { run: Run }) {
   return (
     <li>
       <StateIcon state={outcome || state} />
-      <div class="grow"><RunCell run={run} showsGate={ended_ms > 0} /></div>
+      <div class="grow"><RunCell run={run} showsGate={ended_ms > 0} />{!ended_ms && <ExperimentMark run={run} />}</div>
       <div class="home-run-time muted small">
         {started_ms && !ended_ms ? <Elapsed startedMs={started_ms} endedMs={0} /> : <Age ms={ended_ms || created_ms} />}
         <div class="truncate" title={principal}>{principal}</div>

@@ -3,25 +3,14 @@
 import type { Alias, Deployment, Model, Release } from "../../api/types";
 import { plural } from "../../format";
 import { revisionToUndo, servingRevision } from "../deployments/rollout";
+import { hasFinding } from "../deployments/status";
 
-/** Worst first. */
-const PROBLEMS = [["down", "is down"], ["failing", "has answered no request successfully"], ["alarm", "raised an alarm"], ["degraded", "is degraded"], ["failed", "failed to start"]];
-
-function urgency(deployment: Deployment): number {
-  const at = PROBLEMS.findIndex(([state]) => state === deployment.status);
-  return at < 0 ? PROBLEMS.length : at;
-}
-
-export function byUrgency(deployments: Deployment[]): Deployment[] {
-  return deployments.toSorted((a, b) => urgency(a) - urgency(b));
-}
-
-/** Returns text such as `churn is down`; empty without a problem. */
+/** Returns text such as `churn: down`; empty unless the coordinator has found a failure. */
 export function describeProblems(deployments: Deployment[]): string {
-  const [worst, ...others] = byUrgency(deployments).filter((it) => urgency(it) < PROBLEMS.length);
-  if (!worst) return "";
+  const [first, ...others] = deployments.filter((it) => hasFinding(it, "fail"));
+  if (!first) return "";
   const more = others.length > 0 ? `, and ${plural(others.length, "other has a problem", "others have problems")}` : "";
-  return `${worst.name} ${PROBLEMS[urgency(worst)]?.[1]}${more}`;
+  return `${first.name}: ${first.status.replace("_", " ")}${more}`;
 }
 
 /** Returns text such as `2 deployments healthy, 1 published`. */

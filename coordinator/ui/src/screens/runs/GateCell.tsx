@@ -33,6 +33,7 @@ export function GateLine({ run: { name, gate } }: { run: Run }) {
       {metric && <b class="number">{formatValue(metric.value, metric.is_share)}</b>}
       {metric?.champion !== undefined && <span title="Against the champion">{formatDifference(metric.value - metric.champion, metric.is_share)}</span>}
       {decision === "approved" && <span>· approved</span>}
+      {decision === "refused" && <span>· rejected</span>}
     </a>
   );
 }
