@@ -55,6 +55,19 @@ pub(crate) struct LogQuery {
     /// The text to search for, and the number of matches after which the search stops.
     text: String,
     limit: Option<usize>,
+    show: LineChoice,
+}
+
+/// Which of a log's lines a request is about.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum LineChoice {
+    #[default]
+    All,
+    /// Those that are not of the stage's server.
+    Command,
+    /// Those that `runyard why` shows. Only a window has them.
+    Failure,
 }
 
 pub(crate) async fn window(
@@ -64,11 +77,15 @@ pub(crate) async fn window(
     Query(query): Query<LogQuery>,
 ) -> JsonResult {
     let count = checked_count("count", query.count)?;
-    let from = query.from;
+    let (from, show) = (query.from, query.show);
     read(&ctx, &tails, &target, &query, move |log| {
         let total = log.line_count()?;
         let from = line_number(from, total);
-        Ok(json!({ "total": total, "from": from, "lines": log.window(from, count)? }))
+        let lines = match show {
+            LineChoice::All | LineChoice::Command => log.window(from, count)?,
+            LineChoice::Failure => log.failure(total, count)?,
+        };
+        Ok(json!({ "total": total, "from": from, "lines": lines }))
     })
     .await
 }
@@ -179,12 +196,15 @@ async fn read(
     let store = Arc::clone(&ctx.store);
     let project = names::parse_project(&query.project)?;
     let permit = ctx.auth.admission.acquire_processing_permit().await?;
+    let hides_server = query.show == LineChoice::Command;
     let value = blocking(move || {
         let _permit = permit;
         let sealed = segments_from(&store, &project, manifest, 0)
             .map_err(grpc_status::manifest_chain_status)?;
         let load = |digest| store.get_blob(&project, &digest).map_err(grpc_status::store_status);
-        build_response(&LogIndex::new(&sealed, live_segments, &load))
+        let log = LogIndex::new(&sealed, live_segments, &load);
+        let log = if hides_server { log.without_server()? } else { log };
+        build_response(&log)
     });
     let mut value = value.await.map_err(grpc_status::task_failed("read the log"))??;
 

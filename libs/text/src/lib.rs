@@ -5,6 +5,7 @@
 mod checkpoint_names;
 mod credential_names;
 mod decode;
+mod failure_lines;
 mod globs;
 mod markdown;
 mod paths;
@@ -15,6 +16,10 @@ mod shell;
 pub use checkpoint_names::numbered_checkpoint;
 pub use credential_names::{WITHHELD, index_placeholder, looks_like_credentials};
 pub use decode::{InvalidText, decode_text};
+pub use failure_lines::{
+    FAILURE_CONTEXT_LINES_MAX, FAILURE_CONTEXT_LINES_MIN, SERVER_PREFIX, failure_lines,
+    server_request_status,
+};
 pub use globs::numbered_name_globs;
 pub use markdown::{
     break_links, code_block, disarm_commands, escape_markdown, escape_markdown_keeping_code,

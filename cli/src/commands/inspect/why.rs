@@ -5,8 +5,6 @@ mod deployment;
 mod hang;
 mod lineage;
 
-use std::time::Duration;
-
 use runyard_client::{Client, CommandContext, RunTarget, is_run_name};
 use runyard_errors::{CliErrorKind, ExitOutcome, Result};
 use runyard_output::{
@@ -19,8 +17,7 @@ use runyard_types::states::TaskStatus;
 use serde_json::{Value, json};
 
 use crate::commands::models::{deploy, releases};
-use crate::commands::runs::logs::TailFilter;
-use crate::commands::runs::run::failure_logs::describe_first_rank_error;
+use crate::commands::runs::run::failure_logs::{describe_first_rank_error, fetch_last_lines};
 use crate::commands::runs::run::note_ignored_files;
 use crate::commands::stdin;
 
@@ -68,12 +65,16 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     for WhyQuery { key, similar_tasks } in queries {
         let mut response = client.why(&key).await?;
         let deciding_worker = &response.log;
-        let mut lines = fetch_last_lines(&client, deciding_worker).await;
-        if let Some(line) = lines.iter().rfind(|line| is_missing_repository_error(line)) {
+        let lines = fetch_last_lines(&client, deciding_worker).await;
+        if let Some(line) =
+            lines.iter().rev().take(SEARCHED_LINES).find(|line| is_missing_repository_error(line))
+        {
             let line = runyard_text::shorten(line.trim(), QUOTED_CHARS_MAX);
             response.sentence.push_str(&format!("\nits log has `{line}`\n{GIT_ADVICE}"));
         }
-        let last_lines = lines.split_off(lines.len().saturating_sub(SHOWN_LINES));
+        let lines = runyard_text::failure_lines(lines, SHOWN_LINES);
+        let last_lines =
+            lines.iter().map(|line| runyard_text::shorten(line, LINE_CHARS_MAX)).collect();
         explanations.push(TaskExplanation {
             response,
             last_lines,
@@ -108,9 +109,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 /// Number of log lines shown for a failed worker.
 const SHOWN_LINES: usize = 8;
 /// Number of log lines searched for git's error, which a traceback may follow.
-const LOG_TAIL_LINES: u64 = 100;
-/// Timeout for fetching the log lines, which must not hold up the explanation itself.
-const LOG_TAIL_TIMEOUT: Duration = Duration::from_secs(5);
+const SEARCHED_LINES: usize = 100;
+const LINE_CHARS_MAX: usize = 2_000;
 
 const QUOTED_CHARS_MAX: usize = 120;
 const GIT_ADVICE: &str = "if that is the cause: a stage runs in a copy of the code without `.git`. \
@@ -124,30 +124,6 @@ fn is_missing_repository_error(line: &str) -> bool {
         || line.contains("InvalidGitRepositoryError")
         // The branch of the empty repository that hides the checkout under `runyard dev`.
         || line.contains("refs/heads/not-a-git-repository")
-}
-
-/// Returns the last lines of a worker's log, or none if they are unavailable.
-async fn fetch_last_lines(client: &Client, worker: &str) -> Vec<String> {
-    if worker.is_empty() {
-        return Vec::new();
-    }
-
-    let mut logs = client.logs(v1::LogsRequest {
-        target: worker.to_owned(),
-        tail_lines: LOG_TAIL_LINES,
-        ..Default::default()
-    });
-    let mut tail = TailFilter::new(LOG_TAIL_LINES);
-    let reading = async {
-        while let Ok(Some(record)) = logs.next().await {
-            tail.push(record);
-        }
-    };
-    // On timeout, show the lines that were read so far.
-    let _ = tokio::time::timeout(LOG_TAIL_TIMEOUT, reading).await;
-
-    let bytes: Vec<u8> = tail.take().iter().flat_map(|record| record.data.to_vec()).collect();
-    String::from_utf8_lossy(&bytes).lines().map(str::to_owned).collect()
 }
 
 /// Maximum number of tasks to explain for a run or stage whose tasks wait for many different

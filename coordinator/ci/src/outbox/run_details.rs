@@ -10,7 +10,9 @@ use runyard_leader::release::merge_forecast;
 use runyard_pipeline::OverlapCheck;
 use runyard_proto::v1::{LogRecord, LogsRequest};
 use runyard_state::entity::ObjectionKind;
-use runyard_text::{Sanitiser, TailScreen};
+use runyard_text::{
+    FAILURE_CONTEXT_LINES_MAX, FAILURE_CONTEXT_LINES_MIN, Sanitiser, TailScreen, failure_lines,
+};
 use runyard_transport::task::blocking;
 use tokio::sync::mpsc;
 
@@ -132,12 +134,12 @@ async fn add_log(ctx: &CiContext, task: &mut FailedTask) {
         project: task.key.project.to_string(),
         target: task.key.to_string(),
         worker: Some(rank),
-        tail_lines: LOG_LINES as u64,
+        tail_lines: FAILURE_CONTEXT_LINES_MIN as u64,
         ..LogsRequest::default()
     };
 
     let (sink, mut records) = mpsc::channel(16);
-    let mut screen = TailScreen::new(LOG_LINES, 2 * LOG_BYTES_MAX);
+    let mut screen = TailScreen::new(FAILURE_CONTEXT_LINES_MAX, 2 * LOG_BYTES_MAX);
     let collect = async {
         while let Some(record) = records.recv().await {
             let Ok(LogRecord { data, .. }) = record else { continue };
@@ -150,8 +152,10 @@ async fn add_log(ctx: &CiContext, task: &mut FailedTask) {
     let _ = tokio::time::timeout(LOG_TIMEOUT, read).await;
 
     let mut sanitiser = Sanitiser::default();
-    let text: String = screen.finish().iter().map(|line| sanitiser.push(&line.bytes)).collect();
-    task.log = last_lines(&text).to_owned();
+    let lines: Vec<String> =
+        screen.finish().iter().map(|line| sanitiser.push(&line.bytes)).collect();
+    let text = failure_lines(lines, LOG_LINES).concat();
+    task.log = last_bytes(text.trim_end(), LOG_BYTES_MAX).to_owned();
 }
 
 fn last_lines(text: &str) -> &str {

@@ -1,6 +1,7 @@
 //! Builds one line of a log from the pieces in which it was written.
 
 use runyard_blobs::segment::SegmentRecord;
+use runyard_text::SERVER_PREFIX;
 use runyard_types::ByteSize;
 use serde::Serialize;
 
@@ -11,6 +12,14 @@ pub(super) struct LogLine {
     /// When its text began, and on which stream.
     pub(super) at_ms: u64,
     pub(super) stderr: bool,
+    /// Whether the stage's `server:` wrote it.
+    pub(super) server: bool,
+}
+
+impl AsRef<str> for LogLine {
+    fn as_ref(&self) -> &str {
+        &self.text
+    }
 }
 
 /// The line that is being read. A carriage return restarts its text, so that a progress bar shows
@@ -98,6 +107,6 @@ impl LineAssembler {
         }
 
         let (at_ms, stderr) = line.origin.unwrap_or_default();
-        LogLine { text, at_ms, stderr }
+        LogLine { server: text.starts_with(SERVER_PREFIX), text, at_ms, stderr }
     }
 }

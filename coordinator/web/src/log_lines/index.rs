@@ -8,8 +8,10 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use runyard_blobs::segment::{Segment, SegmentError, SegmentRecord, SegmentRef};
-use runyard_text::Sanitiser;
-use runyard_types::Digest;
+use runyard_text::{
+    FAILURE_CONTEXT_LINES_MAX, FAILURE_CONTEXT_LINES_MIN, Sanitiser, failure_lines,
+};
+use runyard_types::{ByteSize, Digest};
 use tonic::Status;
 
 use super::assembler::{LineAssembler, LogLine};
@@ -20,11 +22,15 @@ pub(super) const LINE_BYTES_MAX: usize = 8 << 10;
 const SEARCHED_LINE_BYTES_MAX: usize = 256 << 10;
 /// How long one search call reads before it returns a place to continue.
 const SEARCH_TIME_MAX: Duration = Duration::from_millis(500);
+/// The largest log that is shown without its server's lines. No index counts those, so each request
+/// reads the log from its start.
+const FILTERED_BYTES_MAX: u64 = 128 << 20;
 
 /// A log's segments at one moment, sealed and live.
 pub(super) struct LogIndex<'a> {
     segments: Vec<(LogExtent, SegmentData)>,
     load: &'a dyn Fn(Digest) -> Result<Bytes, Status>,
+    hides_server: bool,
 }
 
 enum SegmentData {
@@ -59,11 +65,43 @@ impl<'a> LogIndex<'a> {
                 SegmentData::Live(segment),
             )
         });
-        Self { segments: sealed.chain(live).collect(), load }
+        Self { segments: sealed.chain(live).collect(), load, hides_server: false }
+    }
+
+    /// Leaves out the lines of the stage's server, and numbers the others anew.
+    pub(super) fn without_server(self) -> Result<Self, Status> {
+        let bytes =
+            self.segments.iter().map(|(extent, _)| extent.bytes).fold(0, u64::saturating_add);
+        if bytes > FILTERED_BYTES_MAX {
+            return Err(Status::failed_precondition(format!(
+                "the server's lines cannot be hidden in a log of more than {}; download it instead",
+                ByteSize(FILTERED_BYTES_MAX)
+            )));
+        }
+        Ok(Self { hides_server: true, ..self })
+    }
+
+    /// Returns the lines that are shown for a failure. `total` is the number of lines.
+    pub(super) fn failure(&self, total: u64, count: usize) -> Result<Vec<LogLine>, Status> {
+        let last = |count: usize| self.window(total.saturating_sub(count as u64), count);
+        let mut lines = last(FAILURE_CONTEXT_LINES_MIN.max(count))?;
+        if lines.iter().any(|line| line.server) {
+            lines = last(FAILURE_CONTEXT_LINES_MAX)?;
+        }
+        Ok(failure_lines(lines, count))
     }
 
     /// Returns the number of lines, including an unfinished last one.
     pub(super) fn line_count(&self) -> Result<u64, Status> {
+        if self.hides_server {
+            let mut count = 0;
+            self.scan(0, LINE_BYTES_MAX, |_, _| {
+                count += 1;
+                ControlFlow::Continue(())
+            })?;
+            return Ok(count);
+        }
+
         let Some((_, last)) = self.segments.last() else { return Ok(0) };
         let last = self.open(last)?;
         let last_record = last.records_from(last.end().saturating_sub(1)).next().transpose();
@@ -96,11 +134,13 @@ impl<'a> LogIndex<'a> {
         limit: usize,
     ) -> Result<(Vec<u64>, Option<u64>), Status> {
         let needle = text.to_lowercase();
-        let deadline = Instant::now() + SEARCH_TIME_MAX;
+        let mut deadline = None;
         let mut matches = Vec::new();
         let mut next_line = None;
 
         self.scan(from, SEARCHED_LINE_BYTES_MAX, |number, line| {
+            // The time to reach `from` does not count, so that every call gets on.
+            let deadline = *deadline.get_or_insert_with(|| Instant::now() + SEARCH_TIME_MAX);
             if matches.len() >= limit || number > from && Instant::now() >= deadline {
                 next_line = Some(number);
                 return ControlFlow::Break(());
@@ -119,6 +159,27 @@ impl<'a> LogIndex<'a> {
 
     /// Passes each line from `from` and its number to `visit`, until that breaks.
     fn scan(
+        &self,
+        from: u64,
+        line_bytes_max: usize,
+        mut visit: impl FnMut(u64, LogLine) -> ControlFlow<()>,
+    ) -> Result<(), Status> {
+        if !self.hides_server {
+            return self.scan_all(from, line_bytes_max, visit);
+        }
+
+        let mut count = 0_u64;
+        self.scan_all(0, line_bytes_max, |_, line| {
+            count += u64::from(!line.server);
+            if line.server || count <= from {
+                ControlFlow::Continue(())
+            } else {
+                visit(count - 1, line)
+            }
+        })
+    }
+
+    fn scan_all(
         &self,
         from: u64,
         line_bytes_max: usize,

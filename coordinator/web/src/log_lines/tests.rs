@@ -6,6 +6,7 @@ use std::collections::HashMap;
 use runyard_blobs::segment::{Segment, SegmentRecord, SegmentRef, SegmentWriter};
 use runyard_types::Digest;
 
+use super::assembler::LogLine;
 use super::index::LINE_BYTES_MAX;
 use super::*;
 
@@ -118,6 +119,23 @@ fn dropped_output_is_marked_and_adds_no_line() {
     assert_eq!(log.texts(0, 9), marked);
     assert_eq!(log.read(|log| log.line_count()), 3);
     assert_eq!(log.read(|log| log.window(2, 1))[0].at_ms, 2_005);
+}
+
+#[test]
+fn server_lines_can_be_hidden_and_do_not_displace_the_error() {
+    let requests = "server | \"POST / HTTP/1.1\" 200\n".repeat(300);
+    let text = format!("server | up\nasking\n{requests}KeyError\n{requests}");
+    let log = TestLog::of(text.as_bytes(), 7, 999);
+    let texts = |lines: Vec<LogLine>| lines.into_iter().map(|line| line.text).collect::<Vec<_>>();
+    let failure = log.read(|log| log.failure(log.line_count()?, 8));
+    assert_eq!(texts(failure), ["server | up", "asking", "KeyError"]);
+
+    let load = |digest: Digest| Ok(log.blobs[&digest].clone());
+    let hidden =
+        LogIndex::new(&log.sealed, log.live.clone(), &load).without_server().expect("small");
+    assert_eq!(hidden.line_count().expect("it reads"), 2);
+    assert_eq!(texts(hidden.window(1, 9).expect("it reads")), ["KeyError"]);
+    assert_eq!(hidden.search("error", 0, 9).expect("it reads"), (vec![1], None));
 }
 
 #[test]

@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 
 use runyard_proto::v1;
+use runyard_text::server_request_status;
 
-/// What an agent puts before each line of the server.
-const SERVER_PREFIX: &str = "server | ";
 /// How many successful requests are shown of each evaluation, and how many others.
 const SUCCESSES_SHOWN_MAX: u64 = 3;
 const FAILURES_SHOWN_MAX: u64 = 20;
@@ -52,7 +51,7 @@ impl AccessLogFilter {
                 continue;
             }
             let status =
-                if is_whole { request_status(&String::from_utf8_lossy(line)) } else { None };
+                if is_whole { server_request_status(&String::from_utf8_lossy(line)) } else { None };
             let is_shown = match status {
                 None => true,
                 Some(200..300) => {
@@ -81,16 +80,6 @@ impl AccessLogFilter {
         }
         record.data = shown.into();
     }
-}
-
-/// Returns the status if the server wrote `line`, and it has a request line and then a status, as in the
-/// Common Log Format, or is BentoML's form of that.
-fn request_status(line: &str) -> Option<u16> {
-    let line = line.strip_prefix(SERVER_PREFIX)?;
-    // Flask colours the line of a failed request.
-    let markers = ["HTTP/1.1\" ", "HTTP/1.0\" ", "HTTP/1.1\u{1b}[0m\" ", ") (status="];
-    let (_, rest) = markers.into_iter().find_map(|marker| line.split_once(marker))?;
-    rest.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()
 }
 
 #[cfg(test)]

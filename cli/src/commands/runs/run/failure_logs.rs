@@ -6,12 +6,13 @@ use std::time::Duration;
 use runyard_client::Client;
 use runyard_output::{Sanitiser, code_block, escape_controls};
 use runyard_proto::v1;
+use runyard_text::{FAILURE_CONTEXT_LINES_MAX, FAILURE_CONTEXT_LINES_MIN, failure_lines};
 use runyard_types::states::{TaskStatus, TrialStatus};
 
 use crate::commands::runs::logs::TailFilter;
 
 /// Number of lines shown per log.
-const LINES: u64 = 10;
+const LINES: usize = 10;
 /// Maximum number of logs shown. If more tasks failed, the first few are enough to start with.
 const TASKS_MAX: usize = 5;
 /// Maximum bytes shown per log, however long its lines are.
@@ -97,22 +98,35 @@ pub(crate) async fn quote_log_tail(client: &Client, worker: &str) -> Option<Stri
 }
 
 async fn fetch_log_tail(client: &Client, target: &str) -> Option<String> {
-    tokio::time::timeout(FETCH_TIMEOUT, read_log_tail(client, target)).await.ok().flatten()
+    let lines = failure_lines(fetch_last_lines(client, target).await, LINES);
+    let mut sanitiser = Sanitiser::default();
+    let text = sanitiser.push(lines.join("\n").as_bytes()) + &sanitiser.finish();
+    truncate_start(text.trim_end())
 }
 
-async fn read_log_tail(client: &Client, task: &str) -> Option<String> {
-    let request =
-        v1::LogsRequest { target: task.to_owned(), tail_lines: LINES, ..Default::default() };
-    let mut logs = client.logs(request);
-    let mut tail = TailFilter::new(LINES);
-    while let Ok(Some(record)) = logs.next().await {
-        tail.push(record);
+/// Returns the end of a log from which [`failure_lines`] chooses, or nothing if it is unavailable.
+pub(crate) async fn fetch_last_lines(client: &Client, target: &str) -> Vec<String> {
+    if target.is_empty() {
+        return Vec::new();
     }
 
-    let mut sanitiser = Sanitiser::default();
-    let mut text: String = tail.take().iter().map(|record| sanitiser.push(&record.data)).collect();
-    text.push_str(&sanitiser.finish());
-    truncate_start(text.trim_end())
+    // The coordinator sends whole segments, which usually hold far more lines than are asked for.
+    let mut logs = client.logs(v1::LogsRequest {
+        target: target.to_owned(),
+        tail_lines: FAILURE_CONTEXT_LINES_MIN as u64,
+        ..Default::default()
+    });
+    let mut tail = TailFilter::new(FAILURE_CONTEXT_LINES_MAX as u64);
+    let reading = async {
+        while let Ok(Some(record)) = logs.next().await {
+            tail.push(record);
+        }
+    };
+    // On timeout, show the lines that were read so far.
+    let _ = tokio::time::timeout(FETCH_TIMEOUT, reading).await;
+
+    let bytes: Vec<u8> = tail.take().iter().flat_map(|record| record.data.to_vec()).collect();
+    String::from_utf8_lossy(&bytes).lines().map(str::to_owned).collect()
 }
 
 /// Truncates `text` to its last `BYTES_MAX` bytes, at a character boundary. Returns `None` if it is
@@ -177,6 +191,16 @@ mod tests {
         assert_eq!(end.task, "digits-1/failed");
         assert_eq!(end.text.lines().count(), 10, "{end:?}");
         assert!(end.text.starts_with("line 22\n") && end.text.ends_with("\nred"), "{end:?}");
+    }
+
+    #[tokio::test]
+    async fn requests_that_a_server_logs_do_not_hide_the_commands_error() {
+        let requests = "server | \"POST / HTTP/1.1\" 200\n".repeat(500);
+        let mut script = FakeScript::default();
+        script.logs.push_back(vec![record(0, &format!("KeyError: 'age'\n{requests}"))]);
+        let client =
+            Client::from_channel(FakeCoordinator::start(script).await.channel, None, "default");
+        assert_eq!(collect(&client, &run(&["failed"])).await[0].text, "KeyError: 'age'");
     }
 
     #[tokio::test]
