@@ -1,5 +1,5 @@
-//! Watches a stage's server: lets the command start once the server is ready, relays the
-//! server's output, and stops the command if the server fails.
+//! Watches a stage's server: lets the command start once the server is ready, and
+//! stops the command if the server fails.
 
 mod log_relay;
 
@@ -25,7 +25,7 @@ use crate::worker::{self, WorkerContext, WorkerHandle, format_duration};
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long before the deadline a starting server is probed at the latest.
 const LAST_PROBE_LEAD: Duration = Duration::from_millis(500);
-/// The time for the command's wrapper to print a failed server's last lines, and then to stop.
+/// The time for the command's wrapper to notice a failed server, and then to stop.
 const STOP_DELAY_MS: u64 = 3_000;
 /// Size limit for the warm-up file. It exceeds the limit that a deployment enforces.
 const WARM_UP_BYTES_MAX: u64 = 16 << 20;
@@ -57,7 +57,7 @@ struct ServerMonitor {
 
 impl ServerMonitor {
     async fn run(&self) {
-        let (failure, files) = (self.relay_log_until_end().await, self.files.clone());
+        let (failure, files) = (self.wait_for_end().await, self.files.clone());
         // The task fails only by panicking, which is logged.
         let _ = blocking(move || files.record_end(failure)).await;
 
@@ -66,7 +66,7 @@ impl ServerMonitor {
     }
 
     /// Returns `None` when the server has ended, or else why it will never be ready.
-    async fn relay_log_until_end(&self) -> Option<WorkerFailure> {
+    async fn wait_for_end(&self) -> Option<WorkerFailure> {
         let mut start_failure = Box::pin(async {
             match self.release_command_when_ready().await {
                 Ok(()) => std::future::pending().await,
@@ -74,16 +74,18 @@ impl ServerMonitor {
             }
         });
         let spool = self.server.shim_path(&self.ctx.paths).join("spool");
-        let mut relay = LogRelay::new(spool, self.files.log());
+        let mut relay = self.files.log().exists().then(|| LogRelay::new(spool, self.files.log()));
 
         loop {
             let failure = timeout(POLL_INTERVAL, &mut start_failure).await.ok();
             let has_ended = self.server.shim_lost_reason().is_some()
                 || matches!(self.server.read_exit_status(&self.ctx.paths), Ok(Some(_)));
-            relay = match blocking(move || relay.advance()).await {
-                Ok(relay) => relay,
-                Err(error) => return Some(error.into()),
-            };
+            if let Some(current) = relay.take() {
+                match blocking(move || current.advance()).await {
+                    Ok(advanced) => relay = Some(advanced),
+                    Err(error) => return Some(error.into()),
+                }
+            }
             if has_ended || failure.is_some() {
                 return failure;
             }

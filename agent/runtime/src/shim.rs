@@ -37,6 +37,7 @@ mod mounts;
 mod namespaces;
 mod read_only;
 mod stage;
+mod stage_log;
 mod start;
 
 pub(crate) use closed_devices::stage_variables;

@@ -71,6 +71,9 @@ pub struct WorkerSpec {
     pub log_notices: Vec<String>,
     /// Texts that are masked in the log, like the secrets.
     pub masked_texts: Vec<String>,
+    /// The spool of the stage's server, whose output the shim copies into the stage's log. The path
+    /// is relative to the worker's directory, because the stage's mounts may hide an absolute one.
+    pub server_spool: Option<PathBuf>,
     /// The stage's user and groups. Requires root. `None` uses those of the agent.
     pub user: Option<UnixUser>,
     /// Resource limits as (kernel resource number, soft limit, hard limit).

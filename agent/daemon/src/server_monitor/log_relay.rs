@@ -1,4 +1,5 @@
-//! Copies a server's output from its spool to the text file that its evaluation prints.
+//! Copies a server's output from its spool to the text file that its stage prints, for workers that
+//! an agent of release 0.6 started. The shim of a later worker reads that spool itself.
 //!
 //! The text depends only on the spool, so a restarted agent writes the same bytes to the same offsets.
 
@@ -6,8 +7,8 @@ use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 
 use runyard_runtime::spool::{RecordBody, SpoolReader};
+use runyard_text::SERVER_PREFIX;
 
-const LINE_PREFIX: &[u8] = b"server | ";
 /// Bytes read from the spool at a time.
 const READ_BYTES: usize = 256 << 10;
 /// Size limit for the relayed text. It is below the part of a spool that its quota never drops.
@@ -58,7 +59,7 @@ impl LogRelay {
             let RecordBody::Data(data) = record.body else { continue };
             for part in data.split_inclusive(|byte| *byte == b'\n') {
                 if !self.is_in_line {
-                    self.pending.extend_from_slice(LINE_PREFIX);
+                    self.pending.extend_from_slice(SERVER_PREFIX.as_bytes());
                 }
                 self.pending.extend_from_slice(part);
                 self.is_in_line = !part.ends_with(b"\n");

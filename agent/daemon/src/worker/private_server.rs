@@ -1,5 +1,5 @@
-//! Ties a stage's command to its server: the wrapper that waits for the server and prints its
-//! log, the files through which the agent informs that wrapper, and the server's part in the outcome.
+//! Ties a stage's command to its server: the wrapper that waits for the server, the
+//! files through which the agent informs that wrapper, and the server's part in the outcome.
 
 use std::ffi::OsString;
 use std::fs::Permissions;
@@ -12,7 +12,7 @@ use prost::Message as _;
 use runyard_agent_core::outcome_from_wire;
 use runyard_gateway::{ReadinessProbe, RouteRevision, probe_server};
 use runyard_proto::agent as wire;
-use runyard_runtime::{Account, ExitReason};
+use runyard_runtime::ExitReason;
 use runyard_types::Outcome;
 
 use super::env_vars::SERVER_URL;
@@ -25,24 +25,18 @@ use crate::state_dir::{AgentPaths, replace_file};
 /// last pause is for the output and the exit of a server that has just failed a request.
 /// It traps no signal: the shim then signals the command itself, and gives it its grace period.
 const WRAPPER: &str = r#"
-print_log() { command -p cat <&9 >&2; }
 pause() { command -p sleep 0.2 2>/dev/null || command -p sleep 1; }
-exec 9<"$1/server-log"
 echo "runyard: waiting for the server at $RUNYARD_SERVER_URL" >&2
 until [ -e "$1/server-ready" ]; do
-  if [ -e "$1/server-ended" ]; then print_log; exit 1; fi
-  print_log && pause || exit
+  if [ -e "$1/server-ended" ]; then exit 1; fi
+  pause || exit
 done
 shift
-print_log
 echo 'runyard: the server is ready' >&2
-while pause; do print_log; done &
 bypass_proxy
-(exec "$@") 9<&-
+(exec "$@")
 status=$?
-kill $! 2>/dev/null
 pause
-print_log
 exit "$status"
 "#;
 
@@ -55,6 +49,7 @@ impl ServerFiles {
         Self(container::exec_env_dir(paths, client))
     }
 
+    /// Returns the file that the wrapper of release 0.6 prints. Later workers have none.
     pub(crate) fn log(&self) -> PathBuf {
         self.0.join("server-log")
     }
@@ -87,11 +82,10 @@ impl ServerFiles {
     }
 }
 
-/// Wraps the command of a worker that has a server, and creates the log for `user` to read. Blocks.
+/// Wraps the command of a worker that has a server. Blocks.
 pub(super) fn wrap_command(
     paths: &AgentPaths,
     worker: &WorkerHandle,
-    user: Option<&Account>,
     argv: Vec<OsString>,
 ) -> io::Result<Vec<OsString>> {
     if worker.server.is_none() {
@@ -101,12 +95,6 @@ pub(super) fn wrap_command(
     let files = ServerFiles::of(paths, worker);
     fs_err::create_dir_all(&files.0)?;
     fs_err::set_permissions(&files.0, Permissions::from_mode(0o755))?;
-    replace_file(&files.log(), b"")?;
-    match user {
-        Some(account) => std::os::unix::fs::chown(files.log(), Some(account.user.uid), None)?,
-        // An image may name any user. The worker's directory keeps other stages' users out.
-        None => fs_err::set_permissions(files.log(), Permissions::from_mode(0o644))?,
-    }
 
     let arguments = std::iter::once(files.0.into_os_string()).chain(argv);
     Ok(shell_script(&[BYPASS_PROXY, WRAPPER].concat(), arguments))

@@ -229,7 +229,7 @@ fn shim_spec(
     };
     // Points the command at the worker's Hugging Face cache, if it has one.
     let argv = hub_cache::with_cache(argv, &workspace_root, &spec.inputs);
-    let argv = private_server::wrap_command(&ctx.paths, worker, user, argv)
+    let argv = private_server::wrap_command(&ctx.paths, worker, argv)
         .map_err(|error| WorkerFailure::system_error_from(&error))?;
     // A built-in stage disables core dumps itself.
     let is_built_in_stage = !spec.preparation.is_empty();
@@ -282,6 +282,10 @@ fn shim_spec(
         log_notices: [prepared.snapshot_changes.notices.clone(), libraries.notices, mlflow.notices]
             .concat(),
         masked_texts: [mlflow.masked, deployment_keys(&spec)].concat(),
+        server_spool: worker
+            .server
+            .as_ref()
+            .map(|it| format!("../{}/spool", it.unique_name).into()),
         spool,
         limits,
         grace_ms: spec.grace_ms,

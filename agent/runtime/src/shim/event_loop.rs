@@ -33,6 +33,7 @@ use super::host_shutdown;
 use super::mounts;
 use super::namespaces::{NamespaceLevel, ShimSetup};
 use super::stage::StageCommand;
+use super::stage_log::StageLog;
 use super::start::{not_started_status, write_status};
 use crate::cgroup::{WorkerCgroups, enforces_pid_limit};
 use crate::clock::{boot_id, boottime_ms, utc_ms};
@@ -54,9 +55,11 @@ const PIPE_BYTES: libc::c_int = 1 << 20;
 /// How long to wait after the stage's exit for output from pipes that another process still holds
 /// open.
 const DRAIN_MS: u64 = 2_000;
-/// Minimum number of reads after the stage's exit, however long they take. A slow disk could use up
+/// The number of reads that empty a full pipe.
+const PIPE_READS_MAX: usize = PIPE_BYTES as usize / READ_BUFFER_BYTES + 1;
+/// Minimum number of polls after the stage's exit, however long they take. A slow disk could use up
 /// the whole drain timeout while the stage's output is still in the pipes.
-const DRAIN_READS_MIN: usize = PIPE_BYTES as usize / READ_BUFFER_BYTES + 1;
+const DRAIN_READS_MIN: usize = PIPE_READS_MAX;
 /// Interval between SIGKILL attempts for processes that survive the first.
 const KILL_RETRY_MS: u64 = 200;
 /// How often to check the remaining processes of a container that is stopping.
@@ -76,7 +79,7 @@ pub(super) struct ShimLoop<'a> {
     spec: &'a WorkerSpec,
     secrets: StageSecrets,
     control: ControlSocket,
-    spool: SpoolWriter,
+    log: StageLog,
     started_ms: u64,
     started_boottime_ms: u64,
     outputs: Vec<OutputPipe>,
@@ -117,6 +120,46 @@ struct OutputPipe {
     masker: Option<SecretMasker>,
 }
 
+impl OutputPipe {
+    /// Copies what the pipe holds. Returns the number of bytes, or `None` once it is closed.
+    fn copy_to(&mut self, log: &mut StageLog, buffer: &mut [u8]) -> Option<usize> {
+        let (now, mut bytes) = (utc_ms(), 0);
+        for _ in 0..PIPE_READS_MAX {
+            let len = match self.pipe.read(buffer) {
+                Ok(len @ 1..) => len,
+                Err(error)
+                    if matches!(
+                        error.kind(),
+                        io::ErrorKind::Interrupted | io::ErrorKind::WouldBlock
+                    ) =>
+                {
+                    break;
+                }
+                Ok(_) | Err(_) => {
+                    if let Some(masker) = &mut self.masker {
+                        log.write(self.stream, now, &masker.finish());
+                    }
+                    return None;
+                }
+            };
+
+            if !std::mem::replace(&mut self.is_enlarged, true) {
+                // If the user is over the pipe page limit, the pipe stays at 64 KiB.
+                let _ = fcntl(&self.pipe, FcntlArg::F_SETPIPE_SZ(PIPE_BYTES));
+            }
+            match &mut self.masker {
+                Some(masker) => log.write(self.stream, now, &masker.push(&buffer[..len])),
+                None => log.write(self.stream, now, &buffer[..len]),
+            }
+            bytes += len;
+            if len < buffer.len() {
+                break;
+            }
+        }
+        Some(bytes)
+    }
+}
+
 impl<'a> ShimLoop<'a> {
     pub(super) fn new(
         setup: ShimSetup,
@@ -132,7 +175,7 @@ impl<'a> ShimLoop<'a> {
             spec,
             secrets,
             control,
-            spool: SpoolWriter::new(Path::new("spool"), spec.spool),
+            log: StageLog::new(SpoolWriter::new(Path::new("spool"), spec.spool)),
             started_ms,
             started_boottime_ms,
             outputs: Vec::new(),
@@ -179,7 +222,7 @@ impl<'a> ShimLoop<'a> {
             Ok(signals) => signals,
             Err(message) => {
                 cgroups.remove();
-                self.spool.finish(utc_ms());
+                self.log.finish();
                 return not_started_status(message, self.started_ms);
             }
         };
@@ -193,8 +236,12 @@ impl<'a> ShimLoop<'a> {
             self.apply_cpu_weight_if_due(now, &mut cgroups);
 
             let cpu_weight_in = self.cpu_weight_at.map(|at| at.saturating_sub(now));
-            let mut timeouts =
-                [self.control.ms_until_bind(now), self.next_deadline_in(now), cpu_weight_in];
+            let mut timeouts = [
+                self.control.ms_until_bind(now),
+                self.next_deadline_in(now),
+                cpu_weight_in,
+                self.log.server_poll_ms(),
+            ];
             if self.are_all_reaped || (self.main_exit.is_some() && !self.is_in_grace_period()) {
                 let until = *drain_until.get_or_insert(now + DRAIN_MS);
                 let is_drained = now >= until && drain_reads >= DRAIN_READS_MIN;
@@ -205,7 +252,7 @@ impl<'a> ShimLoop<'a> {
                 // The remaining processes were killed. Poll quickly, so that any that escaped are
                 // killed again.
                 let timeout_ms = if self.are_all_reaped { until.saturating_sub(now) } else { 1 };
-                timeouts = [Some(timeout_ms), None, None];
+                timeouts = [Some(timeout_ms), None, None, None];
             }
 
             self.poll_once(&signals, buffer, timeouts.into_iter().flatten().min());
@@ -253,13 +300,22 @@ impl<'a> ShimLoop<'a> {
             return Err("the lease expired before the stage started".into());
         }
 
-        let pipe =
-            || pipe2(OFlag::O_CLOEXEC).map_err(|error| format!("cannot create a pipe: {error}"));
+        let pipe = || {
+            // Only the shim's end is non-blocking.
+            let created = pipe2(OFlag::O_CLOEXEC).and_then(|(reader, writer)| {
+                fcntl(&reader, FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
+                Ok((reader, writer))
+            });
+            created.map_err(|error| format!("cannot create a pipe: {error}"))
+        };
         let (stdout_reader, stdout) = pipe()?;
         let (stderr_reader, stderr) = pipe()?;
         for line in &self.spec.log_notices {
             let line = format!("runyard: {line}\n");
-            self.spool.write(OutputStream::Stderr, utc_ms(), line.as_bytes());
+            self.log.write(OutputStream::Stderr, utc_ms(), line.as_bytes());
+        }
+        if let Some(spool) = &self.spec.server_spool {
+            self.log.follow_server(spool, self.secrets.masker(&self.spec.masked_texts));
         }
 
         let env = self.environment();
@@ -344,6 +400,7 @@ impl<'a> ShimLoop<'a> {
             watch.read_events();
         }
 
+        self.log.copy_server_output();
         self.read_outputs(&ready_outputs, buffer);
         if ready_outputs.contains(&true) && !has_signal && self.main_exit.is_none() {
             self.pause_to_batch_output(signals);
@@ -392,43 +449,22 @@ impl<'a> ShimLoop<'a> {
         }
     }
 
+    /// Empties one pipe after the other, first the one that is in the middle of a line. What is left
+    /// of a large write is older than the output in the other pipe.
     fn read_outputs(&mut self, ready: &[bool], buffer: &mut [u8]) {
-        let now = utc_ms();
-        let spool = &mut self.spool;
-        let mut ready = ready.iter();
-        let mut was_large_read = false;
+        let outputs = self.outputs.iter_mut().zip(ready);
+        let mut outputs: Vec<_> = outputs.filter(|(_, is_ready)| **is_ready).collect();
+        outputs.sort_by_key(|(output, _)| Some(output.stream) != self.log.open_stream());
 
-        self.outputs.retain_mut(|output| {
-            if !ready.next().copied().unwrap_or(false) {
-                return true;
+        let mut closed = Vec::new();
+        self.was_large_read = false;
+        for (output, _) in outputs {
+            match output.copy_to(&mut self.log, buffer) {
+                Some(bytes) => self.was_large_read |= bytes > buffer.len() / 2,
+                None => closed.push(output.stream),
             }
-
-            let result = output.pipe.read(buffer);
-            was_large_read |= matches!(result, Ok(len) if len > buffer.len() / 2);
-            match result {
-                Ok(0) => {
-                    if let Some(masker) = &mut output.masker {
-                        spool.write(output.stream, now, &masker.finish());
-                    }
-                    false
-                }
-                Ok(len) => {
-                    if !std::mem::replace(&mut output.is_enlarged, true) {
-                        // If the user is over the pipe page limit, the pipe stays at 64 KiB.
-                        let _ = fcntl(&output.pipe, FcntlArg::F_SETPIPE_SZ(PIPE_BYTES));
-                    }
-                    match &mut output.masker {
-                        Some(masker) => {
-                            spool.write(output.stream, now, &masker.push(&buffer[..len]))
-                        }
-                        None => spool.write(output.stream, now, &buffer[..len]),
-                    }
-                    true
-                }
-                Err(error) => error.kind() == io::ErrorKind::Interrupted,
-            }
-        });
-        self.was_large_read = was_large_read;
+        }
+        self.outputs.retain(|output| !closed.contains(&output.stream));
     }
 
     /// Pauses briefly so that a busy stage's output accumulates in the pipe. Does not pause if much
@@ -445,7 +481,7 @@ impl<'a> ShimLoop<'a> {
     fn handle_control_commands(&mut self) {
         let mut commands = Vec::new();
         let state = if self.main_exit.is_some() { "ended" } else { "running" };
-        let ping_response = format!("ok {} {} {state}", self.pid, self.spool.offset());
+        let ping_response = format!("ok {} {} {state}", self.pid, self.log.spool.offset());
         self.control.serve(|command| {
             commands.push(command);
             match command {
@@ -574,13 +610,13 @@ impl<'a> ShimLoop<'a> {
     fn finish(&mut self, cgroups: &WorkerCgroups) -> ExitStatus {
         for output in &mut self.outputs {
             if let Some(masker) = &mut output.masker {
-                self.spool.write(output.stream, utc_ms(), &masker.finish());
+                self.log.write(output.stream, utc_ms(), &masker.finish());
             }
         }
         self.outputs.clear();
         let watch_word = self.host_watch.take().and_then(HostWatch::finish);
         self.isolation_report.extend(watch_word.map(str::to_owned));
-        self.spool.finish(utc_ms());
+        self.log.finish();
 
         let (wait_status, ended_ms) = self.main_exit.unwrap_or((libc::SIGKILL, utc_ms()));
         let exited = libc::WIFEXITED(wait_status);
@@ -599,8 +635,8 @@ impl<'a> ShimLoop<'a> {
                 .peak_memory_bytes()
                 .unwrap_or(max_rss_kib.unsigned_abs() * 1024),
             cpu_ms: cpu_ms.unsigned_abs(),
-            log_end_offset: self.spool.offset(),
-            log_dropped_bytes: self.spool.dropped_bytes(),
+            log_end_offset: self.log.spool.offset(),
+            log_dropped_bytes: self.log.spool.dropped_bytes(),
             boot_id: boot_id(),
             started_ms: self.started_ms,
             ended_ms,

@@ -83,6 +83,9 @@ impl WorkerSpec {
         for text in &self.masked_texts {
             put("mask", text.as_bytes());
         }
+        if let Some(spool) = &self.server_spool {
+            put("server.spool", spool.as_os_str().as_bytes());
+        }
 
         if let Some(user) = &self.user {
             let groups = user.groups.iter().map(|group| format!(" {group}")).collect::<String>();
@@ -182,6 +185,7 @@ impl WorkerSpec {
             "watch.except" => self.watch_host_except.push(path()),
             "notice" => self.log_notices.push(String::from_utf8_lossy(value).into_owned()),
             "mask" => self.masked_texts.push(String::from_utf8_lossy(value).into_owned()),
+            "server.spool" => self.server_spool = Some(path()),
             "!user" => {
                 let ids = numbers(name, value)?;
                 let id = |number: u64| {

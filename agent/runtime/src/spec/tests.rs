@@ -32,6 +32,7 @@ fn full() -> WorkerSpec {
         watch_host_except: vec!["/usr".into(), "/a b".into()],
         log_notices: vec!["left out `ä`".into()],
         masked_texts: vec!["~0123".into()],
+        server_spool: Some("../s/spool".into()),
         user: Some(UnixUser { uid: 7, gid: 8, groups: vec![8, 9] }),
         rlimits: vec![(4, 0, u64::MAX)],
         spool: SpoolLimits { segment_bytes: 4096, head_bytes: 1, tail_bytes: 2 },

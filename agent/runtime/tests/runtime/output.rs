@@ -27,6 +27,28 @@ fn line_by_line_output_is_batched_into_few_records_without_loss() {
 }
 
 #[test]
+fn error_after_a_large_write_follows_it_on_a_line_of_its_own() {
+    let yard = Yard::new();
+    let script =
+        "python3 -c 'import os; os.write(1, b\"x\" * 3000000); os.write(2, b\"Traceback\\n\")'";
+    let (worker, _) = yard.run(&yard.script(script));
+    let expected = "x".repeat(3_000_000) + "\nTraceback\n";
+    assert!(bytes(&records(&worker), None) == expected.as_bytes(), "other bytes");
+}
+
+#[test]
+fn shim_copies_the_output_of_its_server_from_a_sibling_directory() {
+    let yard = Yard::new();
+    let (server, _) = yard.run(&yard.script("echo loaded"));
+    let mut spec = yard.script("echo asked");
+    spec.server_spool = Some(format!("../{}/spool", server.uid()).into());
+    spec.tmp = Some(yard.path().join("tmp"));
+    std::fs::create_dir(yard.path().join("tmp")).expect("a folder");
+    let (worker, _) = yard.run(&spec);
+    assert_eq!(bytes(&records(&worker), None), b"server | loaded\nasked\n");
+}
+
+#[test]
 fn output_burst_is_flushed_without_further_writes() {
     let yard = Yard::new();
     let worker = yard.start(&yard.script("echo one; echo two; echo three; exec sleep 1000"));
