@@ -1,4 +1,4 @@
-// The log of one worker, with its toolbar. The URL parameters are `line`, `find` and `times`.
+// The log of one worker, with its toolbar. The URL parameters are `line`, `find`, `times` and `hide`.
 
 import type { ComponentChildren } from "preact";
 import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
@@ -6,7 +6,7 @@ import { apiUrl } from "../api";
 import { ErrorBox, Icon, Notice, SearchInput } from "../components";
 import { formatCount, plural } from "../format";
 import { hrefWith, setParams, useParam } from "../router";
-import { useLogBuffer, useLogSearch } from "./hooks";
+import { useLogBuffer, useLogSearch, type LineChoice } from "./hooks";
 import { markMatches, visibleText } from "./ansi";
 import { AnsiText } from "./AnsiText";
 import type { LineRange } from "./buffer";
@@ -18,15 +18,28 @@ const CONTEXT_ROWS = 6;
 /** Rows do not wrap, so a selected line of this length is also shown whole below them. */
 const WRAPPED_CHARS_MIN = 120;
 
-/** Give it `worker` as its key. `children` start the toolbar. */
-export function LogViewer({ worker, children }: { worker: string; children?: ComponentChildren }) {
+interface LogViewerProps {
+  worker: string;
+  /** Shown above the lines. */
+  notice?: ComponentChildren;
+  /** The start of the toolbar. */
+  children?: ComponentChildren;
+}
+
+export function LogViewer(props: LogViewerProps) {
+  const show = useParam("hide")[0] === "server" ? "command" : "all";
+  // Line numbers, and thus the scroll position, hold only for one worker and one choice of lines.
+  return <LogLines key={`${props.worker} ${show}`} {...props} show={show} />;
+}
+
+function LogLines({ worker, show, notice, children }: LogViewerProps & { show: LineChoice }) {
   const [line] = useParam("line");
   const [find] = useParam("find");
   const [times, setTimes] = useParam("times");
   const selection = parseLineRange(line);
   const [offset, setOffset] = useState(selection ? (selection.start - CONTEXT_ROWS) * ROW_HEIGHT : FOLLOW);
   const [viewportHeight, setViewportHeight] = useState(600);
-  const { buffer, error, retry } = useLogBuffer(worker, (total) => new ScrollGeometry(total, viewportHeight).rows(offset));
+  const { buffer, error, retry } = useLogBuffer(worker, show, (total) => new ScrollGeometry(total, viewportHeight).rows(offset));
   const geometry = new ScrollGeometry(buffer.total, viewportHeight);
   const selectedSpans = selection && selection.end - selection.start === 1 ? buffer.line(selection.start)?.spans : undefined;
 
@@ -61,12 +74,16 @@ export function LogViewer({ worker, children }: { worker: string; children?: Com
       <div class="log-toolbar">
         {children}
         <span class="grow" />
-        <LogFinder worker={worker} text={find} total={buffer.isLoaded ? buffer.total : undefined} line={selection?.start} onFind={(start) => select({ start, end: start + 1 })} />
+        <LogFinder worker={worker} show={show} text={find} total={buffer.isLoaded ? buffer.total : undefined} line={selection?.start} onFind={(start) => select({ start, end: start + 1 })} />
         <button type="button" aria-pressed={times !== ""} onClick={() => setTimes(times ? "" : "1")}>Timestamps</button>
+        {(show === "command" || buffer.hasServerLines) && (
+          <button type="button" class="log-hide-server" aria-pressed={show === "command"} onClick={() => setParams({ hide: show === "command" ? undefined : "server", line: undefined })}>Hide the server</button>
+        )}
         {buffer.isLoaded && !buffer.isComplete && <button type="button" aria-pressed={offset === FOLLOW} onClick={toggleFollow}>Follow</button>}
         <a class="button" href={apiUrl(`log-file/${worker}`)} download title="Download the log" aria-label="Download the log"><Icon name="download" /></a>
       </div>
       {error && <ErrorBox error={error} onRetry={retry} />}
+      {notice}
       {buffer.note && <Notice>{buffer.note}</Notice>}
       {buffer.isLoaded && selection && selection.start >= buffer.total && (
         <Notice>The link names line {formatCount(selection.start + 1)}, but this log has {plural(buffer.total, "line")}.</Notice>
@@ -98,6 +115,7 @@ export function LogViewer({ worker, children }: { worker: string; children?: Com
 
 interface LogFinderProps {
   worker: string;
+  show: LineChoice;
   text: string;
   /** Unknown until the log has loaded. */
   total: number | undefined;
@@ -107,8 +125,8 @@ interface LogFinderProps {
 }
 
 /** The search field. Enter goes to the next match, and Shift+Enter to the previous one. */
-function LogFinder({ worker, text, total, line, onFind }: LogFinderProps) {
-  const { search, isSearching, error } = useLogSearch(worker, text, total ?? 0);
+function LogFinder({ worker, show, text, total, line, onFind }: LogFinderProps) {
+  const { search, isSearching, error } = useLogSearch(worker, show, text, total ?? 0);
   const { matches } = search;
   /** The text whose first match is shown when it arrives. A link to a line keeps that line. */
   const pendingText = useRef(line === undefined ? text : undefined);

@@ -6,6 +6,8 @@ export interface RawLogLine {
   text: string;
   at_ms: number;
   stderr: boolean;
+  /** Whether the stage's `server:` wrote it. */
+  server?: boolean;
 }
 
 /** The response of the `log-lines` route. */
@@ -47,6 +49,8 @@ export class LogBuffer {
   isComplete = false;
   isLoaded = false;
   note = "";
+  /** Whether any line that was read is of the stage's server. */
+  hasServerLines = false;
   /** By page number, least recently used first. */
   private readonly pages = new Map<number, LogPage>();
   private round = 0;
@@ -112,6 +116,7 @@ export class LogBuffer {
     if (!page || from % PAGE_LINES !== page.settled) return;
     page.lines.length = page.settled;
     for (const raw of lines.slice(0, PAGE_LINES - page.settled)) {
+      this.hasServerLines ||= raw.server === true;
       const styled = parseLine(raw.text, page.lines.at(-1)?.endStyle);
       page.lines.push({ ...styled, atMs: raw.at_ms, isStderr: raw.stderr });
     }

@@ -8,8 +8,11 @@ import { LogSearch, type LogSearchResponse } from "./search";
 const POLL_MS = 1000;
 const RETRY_MS = 3000;
 
-export function readLogLines(worker: string, from: number, count: number, signal?: AbortSignal): Promise<LogLinesResponse> {
-  return getJson(`log-lines/${worker}`, { from, count }, signal);
+/** All lines, those that are not of the stage's server, or those that `runyard why` shows. */
+export type LineChoice = "all" | "command" | "failure";
+
+export function readLogLines(worker: string, from: number, count: number, signal?: AbortSignal, show?: LineChoice): Promise<LogLinesResponse> {
+  return getJson(`log-lines/${worker}`, { from, count, show }, signal);
 }
 
 function isPermanent(error: unknown): boolean {
@@ -23,13 +26,13 @@ interface LogState {
 }
 
 /** Keeps the lines that `wanted` picks in a buffer, one request at a time, and polls until the log is complete. */
-export function useLogBuffer(worker: string, wanted: (total: number) => LineRange): LogState {
+export function useLogBuffer(worker: string, show: LineChoice, wanted: (total: number) => LineRange): LogState {
   const [{ error }, setStatus] = useState<{ error?: Error }>({});
   const latestWanted = useRef(wanted);
   latestWanted.current = wanted;
   const { buffer, sync, stop } = useMemo(() => {
     const controller = new AbortController();
-    const buffer = new LogBuffer((from, count) => readLogLines(worker, from, count, controller.signal));
+    const buffer = new LogBuffer((from, count) => readLogLines(worker, from, count, controller.signal, show));
     let timer: ReturnType<typeof setTimeout> | undefined;
     let isRunning = false;
     let isRefreshDue = false;
@@ -67,7 +70,7 @@ export function useLogBuffer(worker: string, wanted: (total: number) => LineRang
       clearTimeout(timer);
     };
     return { buffer, sync, stop };
-  }, [worker]);
+  }, [worker, show]);
 
   useEffect(() => {
     void sync(true);
@@ -85,24 +88,26 @@ interface SearchState {
 }
 
 /** Searches a log of `total` lines for `text`, and goes on as the log grows. */
-export function useLogSearch(worker: string, text: string, total: number): SearchState {
+export function useLogSearch(worker: string, show: LineChoice, text: string, total: number): SearchState {
   const [, setVersion] = useState(0);
   const job = useMemo(() => {
     const controller = new AbortController();
-    const search = new LogSearch((from, limit) => getJson<LogSearchResponse>(`log-search/${worker}`, { text, from, limit }, controller.signal));
-    return { controller, search, isRunning: false, isCaughtUp: false, error: undefined as Error | undefined };
-  }, [worker, text]);
+    const search = new LogSearch((from, limit) => getJson<LogSearchResponse>(`log-search/${worker}`, { text, from, limit, show }, controller.signal));
+    return { controller, search, isRunning: false, isCaughtUp: false };
+  }, [worker, show, text]);
   useEffect(() => () => job.controller.abort(), [job]);
   useEffect(() => {
-    if (text === "" || job.isRunning || job.error || job.search.covers(total)) return;
+    if (text === "" || job.isRunning || job.search.covers(total) || isPermanent(job.search.error)) return;
     job.isRunning = true;
-    void job.search.advance(total)
-      .catch((error: Error) => (job.error = error))
+    // After an error, the pause keeps the next render from asking again at once.
+    void new Promise((resolve) => setTimeout(resolve, job.search.error ? RETRY_MS : 0))
+      .then(() => job.search.advance(total))
       .then(() => {
+        if (job.controller.signal.aborted) return;
         job.isRunning = false;
         job.isCaughtUp ||= job.search.covers(total);
         setVersion((version) => version + 1);
       });
   });
-  return { search: job.search, isSearching: text !== "" && total > 0 && !job.isCaughtUp && !job.error, error: job.error };
+  return { search: job.search, isSearching: text !== "" && total > 0 && !job.isCaughtUp && !job.search.error, error: job.search.error };
 }

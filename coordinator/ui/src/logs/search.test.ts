@@ -29,3 +29,13 @@ test("the number of matches is bounded", async () => {
   await finish(search, 30_000);
   assert.deepEqual([search.matches.length, search.isTruncated], [MATCHES_MAX, true]);
 });
+
+test("the error of a search goes when a repeated request succeeds", async () => {
+  let isDown = true;
+  const search = new LogSearch(() => (isDown ? Promise.reject(new Error("down")) : Promise.resolve({ matches: [1] })));
+  await search.advance(3);
+  assert.deepEqual([search.error?.message, search.covers(3)], ["down", false]);
+  isDown = false;
+  await search.advance(3);
+  assert.deepEqual([search.error, search.matches], [undefined, [1]]);
+});

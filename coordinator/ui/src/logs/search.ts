@@ -14,6 +14,8 @@ const MATCHES_PER_REQUEST = 1_000;
 export class LogSearch {
   /** Line indexes in ascending order. */
   matches: number[] = [];
+  /** Why the last `advance` failed. The next one repeats it. */
+  error: Error | undefined;
   private nextFrom = 0;
   private searchedTotal = 0;
 
@@ -30,7 +32,10 @@ export class LogSearch {
 
   /** Searches the next part of a log of `total` lines. Calls must not overlap. */
   async advance(total: number): Promise<void> {
-    const { matches, next_from } = await this.read(this.nextFrom, MATCHES_PER_REQUEST);
+    const response = await this.read(this.nextFrom, MATCHES_PER_REQUEST).catch((error: Error) => void (this.error = error));
+    if (!response) return;
+    this.error = undefined;
+    const { matches, next_from } = response;
     const known = this.matches.at(-1) ?? -1;
     // The log may have grown beyond what the viewer can show. Those matches are found again later.
     this.matches = [...this.matches, ...matches.filter((line) => line > known && line < total)].slice(0, MATCHES_MAX);

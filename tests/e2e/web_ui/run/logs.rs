@@ -77,6 +77,10 @@ pub(super) fn check_logs(ui: &mut WebUi, run: &str) {
     wait_for_line(ui, 104, "step 100");
     ui.click_text(".log-number", "106");
     ui.wait_for_route("line=106");
+    // Another tab may select another task, in whose log the number means nothing.
+    ui.wait_until(
+        "[...document.querySelectorAll('.tabs a')].every((tab) => !tab.href.includes('line='))",
+    );
     ui.go(&format!("/runs/{run}?tab=logs&task=train[0].2&line=999"));
     ui.wait_for_text("but this log has 305 lines");
     ui.go(&format!("/runs/{run}?tab=logs&task=publish"));

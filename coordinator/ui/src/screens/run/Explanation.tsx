@@ -3,14 +3,14 @@
 import { useRpc, type ResourceHolder, type Run, type WhyResponse } from "../../api";
 import { Facts, StateIcon, toneOf } from "../../components";
 import { formatBytes, formatCount, formatTime, plural } from "../../format";
-import { LogTail } from "../../logs/LogTail";
+import { FailureLog, LogTail } from "../../logs/LogTail";
 import { links } from "../../router";
 import { currentProject } from "../../session";
 import { canRetry, RetryButton } from "./Actions";
 import type { Finding } from "./findings";
 import { attemptNumber, defaultWorker, hasFailed, isFinal, taskName } from "./tasks";
 
-const FAILURE_LINES = 12;
+const START_LINES = 12;
 const PROGRESS_LINES = 4;
 
 const VERBS: Record<string, string> = {
@@ -52,7 +52,7 @@ export function Explanation({ run, finding: { target, stage, task, alike } }: { 
       {sentence && <p><Message text={sentence} /></p>}
       {error && <p class="muted">No further explanation is available: {error.message}</p>}
       {why && <WaitDetails why={why} />}
-      {worker && <LogTail worker={worker} count={hasFailed(subject) || task?.starting_server ? FAILURE_LINES : PROGRESS_LINES} />}
+      {hasFailed(subject) ? why && <FailureLog why={why} /> : worker && <LogTail worker={worker} count={task?.starting_server ? START_LINES : PROGRESS_LINES} />}
       {earlier && <p class="muted">Attempt <a href={links.logs(earlier.key)}>{attemptNumber(earlier)}</a> did not succeed: {earlier.reason || earlier.outcome}</p>}
     </section>
   );

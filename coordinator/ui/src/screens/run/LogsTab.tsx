@@ -1,10 +1,11 @@
 // The logs of a run. The URL parameter `task` names a stage, a task, an attempt or a worker.
 
-import { useRef } from "preact/hooks";
+import { useEffect, useRef, useState } from "preact/hooks";
 import type { Run } from "../../api";
-import { Card, Elapsed, EmptyState, StateIcon } from "../../components";
+import { Card, Elapsed, EmptyState, Notice, StateIcon } from "../../components";
 import { LogViewer } from "../../logs/LogViewer";
-import { hrefWith, links, navigate, useParam } from "../../router";
+import { RetryFollower } from "../../logs/retry";
+import { hrefWith, links, navigate, setParams, useParam } from "../../router";
 import { Message } from "./Explanation";
 import { SideList, type SideListItem } from "./SideList";
 import { allTasks, attemptNumber, attemptState, defaultLogTask, defaultWorker, findByKey, isFinal, shortKey, taskName, taskState, type TaskSelection } from "./tasks";
@@ -55,10 +56,20 @@ function useSelection(run: Run, key: string): TaskSelection | undefined {
 
 function TaskLog({ selection }: { selection: TaskSelection }) {
   const { task, attempt = task.attempts.at(-1), worker = defaultWorker(attempt) } = selection;
-  if (!attempt || !worker) return <NoLog selection={selection} />;
+  const latest = task.attempts.at(-1);
+  const [follower] = useState(() => new RetryFollower());
+  const [line] = useParam("line");
+  useEffect(() => {
+    // A selected line is being read, so the notice only offers the retry.
+    if (attempt && latest && follower.shouldMove(attempt, latest) && !line) setParams({ task: task.key });
+  });
+  if (!attempt || !latest || !worker) return <NoLog selection={selection} />;
+  const notice = attempt !== latest
+    ? <Notice>This is the log of attempt {attemptNumber(attempt)}. <a href={hrefOf(task.key)}>Open attempt {attemptNumber(latest)}: {attemptState(latest)}</a></Notice>
+    : attempt.outcome && !isFinal(task) && <Notice>Attempt {attemptNumber(attempt)} has ended, and the task waits for its next one.</Notice>;
   const choose = (event: Event & { currentTarget: HTMLSelectElement }) => navigate(hrefOf(event.currentTarget.value));
   return (
-    <LogViewer key={worker.key} worker={worker.key}>
+    <LogViewer worker={worker.key} notice={notice}>
       <b class="truncate run-task-name" title={taskName(task)}>{taskName(task)}</b>
       {task.attempts.length > 1 && (
         <select aria-label="Attempt" value={attempt.key} onChange={choose}>

@@ -4,7 +4,7 @@ import { useRef } from "preact/hooks";
 import { getJson, rpc, useQuery, type Event, type Query, type Run } from "../../api";
 import { Card, EventTable, Loaded, Page, RunStateBadge, Tabs } from "../../components";
 import { LogViewer } from "../../logs/LogViewer";
-import { links, useParam, useRoute } from "../../router";
+import { hrefWith, links, useParam, useRoute } from "../../router";
 import { RepeatButton } from "../pipelines/StartButtons";
 import { RunActions } from "./Actions";
 import { ArtifactsTab } from "./ArtifactsTab";
@@ -49,7 +49,8 @@ function RunPage({ name }: { name: string }) {
       <Loaded query={query}>
         {(loaded) => (
           <>
-            <Tabs tabs={[...TABS]} current={id} />
+            {/* A line number belongs to one log, and another tab may select another task. */}
+            <Tabs tabs={TABS.map((tab, index) => ({ ...tab, href: hrefWith({ tab: index === 0 ? undefined : tab.id, line: undefined }) }))} current={id} />
             <View run={loaded} />
           </>
         )}

@@ -18,7 +18,7 @@ async function loadCause(name: string, signal: AbortSignal) {
   // A timeout or a lack of memory explains more than the exception that it provoked.
   if (reason_kind !== "exit_status") return { stage: stage.name, text: reason };
   const { log, first_failure } = await rpc("Runs/Why", { target }, signal);
-  const readTail = async () => (await readLogLines(log, -EXCEPTION_LINES, EXCEPTION_LINES, signal)).lines.map(({ text }) => text);
+  const readTail = async () => (await readLogLines(log, -EXCEPTION_LINES, EXCEPTION_LINES, signal, "failure")).lines.filter(({ server }) => !server).map(({ text }) => text);
   // The log may have expired.
   const lines = first_failure?.lines.length ? first_failure.lines : await readTail().catch(() => []);
   return { stage: stage.name, text: lastException(lines) ?? reason, log };
