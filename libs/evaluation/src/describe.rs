@@ -274,7 +274,7 @@ impl Table {
         {
             notes.push(format!(
                 "the ids appear to form {groups} groups; if examples in a group are correlated, add a \
-                 cluster_id column, or intervals may be too narrow"
+                 cluster_id column (with `examples:`, name one in `cluster:`), or intervals may be too narrow"
             ));
         }
 
