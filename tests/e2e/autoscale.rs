@@ -85,7 +85,11 @@ fn host_whose_agent_did_not_get_the_flags_is_stopped_once_it_is_idle() {
     let hosts = cluster.folder("hosts");
     let dir = hosts.join("agent");
     let _sweep = ProcessSweeper::of(&dir);
-    let start = format!("exec {BINARY} agent --simulate-gpus 1 --cpus 1 --dir {}", dir.display());
+    // `setsid` keeps the pool from killing the supervisor, which has to exit by itself.
+    let start = format!(
+        "setsid {BINARY} agent --supervise --simulate-gpus 1 --cpus 1 --dir {}/$RUNYARD_HOST &",
+        dir.display()
+    );
     let args = autoscale(&start, "touch stopped", &["--max", "1", "--idle", "3s"]);
     let _autoscaler = cluster.cli_begun(&hosts, &args);
     let run = submit(&cluster);
@@ -93,6 +97,7 @@ fn host_whose_agent_did_not_get_the_flags_is_stopped_once_it_is_idle() {
 
     wait_for_output(&cluster, &["events"], "removed by pool auto");
     assert!(hosts.join("stopped").exists());
+    wait_none_left(&dir.join("auto-"));
 }
 
 #[test]

@@ -236,7 +236,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let on_terminate = run_args.leave_after.is_some().then(|| drain.clone());
     let stop = signals::stop_or_drain_on_signals(/* allows_forced_exit */ true, on_terminate)?;
     let accepts_upgrades = !run_args.no_upgrades;
-    let mut config = AgentConfig { log, drain_and_exit: drain, ..build_config(run_args)? };
+    let mut config = AgentConfig { log, drain_and_exit: drain.clone(), ..build_config(run_args)? };
     if let Some(listener) = gateway_socket::take_inherited(config.gateway) {
         config.gateway_listener.put(listener);
     }
@@ -253,7 +253,11 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     ));
 
     start_jemalloc_background_thread();
+    let left_file = config.state_dir.join(supervise::LEFT_FILE);
     runyard_daemon::run(config, stop.clone()).await.map_err(agent_error)?;
+    if drain.is_cancelled() {
+        let _ = fs_err::write(left_file, "");
+    }
     reexec_request.exec_if_requested(&stop).await?;
     Ok(ExitOutcome::OK)
 }

@@ -35,9 +35,12 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 const FINAL_REPORT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Exit kinds of the first agent that a restart cannot fix: invalid flags or a rejected token.
 const FATAL_EXIT_KINDS: [CliErrorKind; 2] = [CliErrorKind::Usage, CliErrorKind::Auth];
+/// The agent writes this file into its directory once it has left the cluster. The supervisor's flags do
+/// not show that a pool's token lets it leave.
+pub(super) const LEFT_FILE: &str = "left";
 
 /// Runs and restarts the agent until SIGTERM or SIGINT, then drains the workers, giving them
-/// `grace` to shut down. If the agent `may_leave`, its successful exit ends this process too.
+/// `grace` to shut down. If the agent `may_leave` or has left, its successful exit ends this process too.
 pub(super) async fn run(dir: PathBuf, grace: Duration, may_leave: bool) -> Result<ExitOutcome> {
     // Move into the agent's leaf cgroup before spawning children, which would otherwise have to
     // move too.
@@ -53,6 +56,7 @@ pub(super) async fn run(dir: PathBuf, grace: Duration, may_leave: bool) -> Resul
     let program = current_binary()?;
     // The status file may be left over from an earlier agent.
     let stale_status = AgentProcessInfo::read(&dir).ok().flatten();
+    let _ = fs_err::remove_file(dir.join(LEFT_FILE));
     let mut agent = Some(spawn_agent(&program)?);
     let mut next_start = Instant::now() + RESTART_DELAY;
     loop {
@@ -62,7 +66,7 @@ pub(super) async fn run(dir: PathBuf, grace: Duration, may_leave: bool) -> Resul
             _ = child_exits.recv() => {
                 let Some(code) = reap_children(agent) else { continue };
                 agent = None;
-                if may_leave && code == 0 {
+                if code == 0 && (may_leave || dir.join(LEFT_FILE).exists()) {
                     break;
                 }
                 let has_run = AgentProcessInfo::read(&dir).ok().flatten() != stale_status;
