@@ -809,6 +809,7 @@ pub static ROUTES: &[RpcPolicy] = &[
     users("/api/v1/logged-models/{run}", Viewer, RoleScope::Project),
     users("/api/v1/table", Viewer, RoleScope::Project).reads(Files).traffic(Stream),
     users("/api/v1/gate-diff/{*gate}", Viewer, RoleScope::Project).reads(Files).traffic(Stream),
+    users("/api/v1/dataset-diff", Viewer, RoleScope::Project).reads(Files).traffic(Stream),
 ];
 
 /// Returns the policy of an RPC or route, by exact path.

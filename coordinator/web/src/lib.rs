@@ -93,6 +93,7 @@ pub fn routes(ctx: &WebContext, services: Router) -> Vec<HttpRoute> {
         ("/api/v1/logged-models/{run}", get(logged_models::list)),
         ("/api/v1/table", get(previews::table)),
         ("/api/v1/gate-diff/{*gate}", get(previews::gate_diff)),
+        ("/api/v1/dataset-diff", get(previews::dataset_diff)),
     ];
 
     handlers

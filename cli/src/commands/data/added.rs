@@ -2,11 +2,12 @@
 
 use runyard_blobs::PublishedTree;
 use runyard_client::{Client, CommandContext};
+use runyard_dataset_diff::{ChangeKind, are_removals_moves, changes};
 use runyard_errors::Result;
 use runyard_output::{bytes, count, escape_controls};
 use serde_json::{Value, json};
 
-use super::datasets::changes::{ChangeKind, VersionListing, are_removals_moves, changes};
+use super::remote::version_listing;
 
 /// A version that was added, or that already had the content.
 pub(crate) struct AddedVersion<'v> {
@@ -55,8 +56,8 @@ impl ChangeCounts {
         files: u64,
     ) -> Result<Self> {
         let Some(previous) = previous else { return Ok(Self { added: files, ..Self::default() }) };
-        let old = VersionListing::fetch(client, previous.root, previous.in_place_location).await?;
-        let new = VersionListing::fetch(client, new.root, new.in_place_location).await?;
+        let old = version_listing(client, previous.root, previous.in_place_location).await?;
+        let new = version_listing(client, new.root, new.in_place_location).await?;
 
         let mut counts = Self { previous: Some(previous.number), ..Self::default() };
         let changes = changes(&old, &new);

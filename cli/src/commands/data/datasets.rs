@@ -2,7 +2,6 @@
 
 mod add;
 mod append;
-pub(super) mod changes;
 mod diff;
 mod diff_view;
 mod view;

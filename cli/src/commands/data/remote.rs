@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use runyard_blobs::files::check_name_clashes;
 use runyard_client::{Client, data_transfer_error};
+use runyard_dataset_diff::VersionListing;
 use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, Result};
 use runyard_output::{Progress, escape_controls};
 use runyard_remote::{RemoteClient, RemoteError, RemoteErrorKind, RemoteManifest};
@@ -65,6 +66,19 @@ pub(super) async fn fetch_remote_files(
     let fetched = remote_client(progress).fetch(manifest, /* include */ &[], dir, advance).await;
     bar.finish();
     fetched.map_err(|error| remote_error(&error))
+}
+
+/// Fetches the listing of the tree `root`. `in_place_location` is the bucket or mount that holds the
+/// data, or empty if the blob store does.
+pub(super) async fn version_listing(
+    client: &Client,
+    root: &str,
+    in_place_location: &str,
+) -> Result<VersionListing> {
+    Ok(match in_place_location {
+        "" => VersionListing::Stored(client.tree_listing(root).await?),
+        location => VersionListing::InPlace(read_manifest(client, root, location).await?),
+    })
 }
 
 /// Reads the manifest of an in-place version, whose data stays at `location`. The stored tree `root`

@@ -29,6 +29,7 @@ pub enum ReadRequest<'a> {
 #[derive(Deserialize)]
 struct FileParams {
     source: String,
+    #[serde(default)]
     path: String,
 }
 
@@ -90,7 +91,7 @@ fn requested_files(
             let Query(FileParams { source, path }) = Query::try_from_uri(uri).ok()?;
             let root = source.strip_prefix("tree:").and_then(|root| Digest::parse(root).ok());
             let name = root.and_then(|root| captured_tree(state, project, root));
-            Some(format!("{} {path}", name.unwrap_or(source)))
+            Some(format!("{} {path}", name.unwrap_or(source)).trim_end().to_owned())
         }
     }
 }

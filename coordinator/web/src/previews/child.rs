@@ -43,6 +43,7 @@ pub(super) fn serve(
     let answer = match &job {
         PreviewJob::Table(job) => table(Arc::clone(&parent), job),
         PreviewJob::GateDiff(job) => job.run(&*parent),
+        PreviewJob::DatasetDiff(job) => job.run(&*parent),
     };
     let answer = match answer.map(|value| value.to_string()) {
         Ok(json) if json.len() <= ANSWER_BYTES_MAX => Ok(json),

@@ -11,6 +11,7 @@ use runyard_types::Digest;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
+use super::dataset_diff::DatasetDiffJob;
 use super::gate_diff::GateDiffJob;
 
 /// Maximum size of the JSON that a child returns.
@@ -20,6 +21,7 @@ pub(super) const ANSWER_BYTES_MAX: usize = 16 << 20;
 pub(super) enum PreviewJob {
     Table(TableJob),
     GateDiff(Box<GateDiffJob>),
+    DatasetDiff(DatasetDiffJob),
 }
 
 /// A table's path, and the fields of its `ContentRef`.
@@ -88,11 +90,21 @@ static GATE_DIFF_LIMITS: PreviewLimits = PreviewLimits {
     remedy: "use `runyard gate diff`, which runs on your own machine",
 };
 
+/// Enough for the largest manifest of an in-place version.
+static DATASET_DIFF_LIMITS: PreviewLimits = PreviewLimits {
+    child_permits: Semaphore::const_new(1),
+    memory_bytes: 4 << 30,
+    read_bytes_max: 640 << 20,
+    time: Duration::from_secs(120),
+    remedy: "use `runyard datasets diff`, which runs on your own machine",
+};
+
 impl PreviewJob {
     pub(super) fn limits(&self) -> &'static PreviewLimits {
         match self {
             Self::Table(_) => &TABLE_LIMITS,
             Self::GateDiff(_) => &GATE_DIFF_LIMITS,
+            Self::DatasetDiff(_) => &DATASET_DIFF_LIMITS,
         }
     }
 }

@@ -5,8 +5,8 @@ use runyard_evaluation::results::{EXAMPLE_COLUMN_PREFIX, Table};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// The formats that are served inline. SVG is not among them, because it can hold scripts.
-const EXTENSIONS: &str = "png jpg jpeg gif webp wav mp3 flac ogg opus m4a";
+/// The formats that are served inline, and TIFF for download. SVG is left out, as it can hold scripts.
+const EXTENSIONS: &str = "png jpg jpeg gif webp bmp tif tiff wav mp3 flac ogg opus m4a";
 /// The column in which Runyard's runner names a file that the server returned, of any format.
 const ANSWER_FILE_COLUMN: &str = "answer_file";
 /// Maximum number of such cells per example and model.
@@ -105,6 +105,11 @@ mod tests {
             }
         }
         assert_eq!(found, ["1 mask n=1/0.PNG", "0 id n=10/b.wav", "0 mask n=10/0.PNG"]);
+    }
+
+    #[test]
+    fn bmp_and_tiff_files_are_listed() {
+        assert!(["a.BMP", "a.tif", "a.tiff"].into_iter().all(is_media_name));
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use runyard_blobs::BlobStore;
 use runyard_blobs::chunk::{Chunk, split_into_chunks};
-use runyard_blobs::tree::ContentRef;
+use runyard_blobs::tree::{ContentRef, RelPath, TreeBuilder};
 use runyard_evaluation::gate::CheckSpec;
 use runyard_types::ProjectName;
 use serde_json::{Value, json};
@@ -70,4 +70,38 @@ fn diff_opens_with_the_score_that_resembles_the_checks_metric_and_not_with_a_cos
         let closest = gate_diff::closest_score(&scores, &[CheckSpec::for_score(metric, None)]);
         assert_eq!(closest.map(String::as_str), Some(expected));
     }
+}
+
+/// Returns a version with one file, and adds its chunks to `chunks`.
+fn dataset_version(name: &str, path: &str, text: &str, chunks: &mut Vec<Chunk>) -> ComparedVersion {
+    let own = split_into_chunks(text.to_owned().into());
+    let parts: Vec<_> = own.iter().map(Chunk::reference).collect();
+    let mut builder = TreeBuilder::new();
+    builder.add_file(&RelPath::parse(path).expect("a path"), false, &parts).expect("a file");
+    let tree = builder.finish().expect("a tree");
+    chunks.extend(own.into_iter().chain(tree.chunks));
+    ComparedVersion { name: name.to_owned(), root: tree.root, is_in_place: false }
+}
+
+#[tokio::test]
+async fn dataset_diff_has_the_rows_and_columns_that_changed() {
+    let mut chunks = Vec::new();
+    let old = Some(dataset_version("a@1", "t.csv", "id,x\n1,2\n", &mut chunks));
+    let new = dataset_version("a@2", "t.csv", "id,y\n1,2\n2,3\n", &mut chunks);
+    let job = PreviewJob::DatasetDiff(DatasetDiffJob { old, new });
+    let diff = run(&job, chunks).await.expect("a diff");
+    assert_eq!(diff["summary"], "a@1 → a@2: 1 modified");
+    assert_eq!(diff["files"][0][3], "1 → 2");
+    assert!(diff["files"][0][4].as_str().is_some_and(|it| it.starts_with("-x, +y")), "{diff}");
+}
+
+#[tokio::test]
+async fn in_place_version_lists_the_files_of_its_manifest() {
+    let mut chunks = Vec::new();
+    let manifest = r#"{"source":"mount:/data","files":[{"path":"d/t.csv","size":5}]}"#;
+    let stored = dataset_version("a@1", "manifest.json", manifest, &mut chunks);
+    let new = ComparedVersion { is_in_place: true, ..stored };
+    let job = PreviewJob::DatasetDiff(DatasetDiffJob { old: None, new });
+    let diff = run(&job, chunks).await.expect("a listing");
+    assert_eq!((&diff["files"][0][1], &diff["files"][0][2]), (&json!("d/t.csv"), &json!("5 B")));
 }

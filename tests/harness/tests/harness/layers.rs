@@ -21,6 +21,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("runyard-remote", "pipeline s3 text transport"),
     ("runyard-tables", "text types"),
     ("runyard-checks", "evaluation pipeline tables text"),
+    ("runyard-dataset-diff", "blobs checks pipeline remote tables types"),
     ("runyard-examples", "checks pipeline tables text types"),
     ("runyard-capture", "tables text types"),
     ("runyard-capture-job", "blobs capture proto tables types"),
@@ -86,8 +87,8 @@ const ALLOWED: &[(&str, &str)] = &[
     ("runyard-ui", ""),
     (
         "runyard-web",
-        "blobs evaluation history pipeline pki proto replication requests state support tables \
-         text tracking transport types ui",
+        "blobs checks dataset-diff evaluation history pipeline pki proto remote replication \
+         requests state support tables text tracking transport types ui",
     ),
     ("runyard-mlflow", "blobs leader replication requests state support tracking transport types"),
     (
@@ -106,8 +107,8 @@ const ALLOWED: &[(&str, &str)] = &[
     ),
     (
         "runyard",
-        "blobs capture checks client daemon devcluster errors evaluation examples init output \
-         pipeline proto remote server support tables text transport types",
+        "blobs capture checks client daemon dataset-diff devcluster errors evaluation examples \
+         init output pipeline proto remote server support tables text transport types",
     ),
     ("runyard-errors", "proto transport"),
     ("runyard-output", "errors proto support text types"),

@@ -1,16 +1,18 @@
 //! `runyard datasets diff`: compares the files of two versions, and the columns of their tables.
 
-mod tables;
+use std::path::Path;
 
+use runyard_checks::summarize;
 use runyard_client::{Client, CommandContext};
-use runyard_errors::Result;
-use runyard_output::{Progress, bytes, count};
+use runyard_dataset_diff::{DiffBuilder, FileChange, FileGroup, ListedFile, VersionListing};
+use runyard_errors::{CliErrorKind, Result};
+use runyard_output::{Progress, escape_controls};
 use runyard_pipeline::{DatasetAt, DatasetRef, IncludeFilter};
+use runyard_remote::RemoteManifest;
 use runyard_types::ByteSize;
 
-use self::tables::TableReader;
-use super::changes::{VersionListing, changes, unchanged_files};
 use super::diff_view::DiffView;
+use crate::commands::data::remote::{fetch_remote_files, temporary_dir, version_listing};
 
 /// Arguments of `runyard datasets diff`.
 #[derive(Debug, clap::Args)]
@@ -38,29 +40,31 @@ pub(super) async fn run(args: DiffArgs, env: &CommandContext) -> Result<()> {
         env.printer.warn(&format!("warning: {warning}"));
     }
 
-    let mut changes = changes(&old, &new);
-    changes.retain(|change| filter.matches(change.path));
-
-    let mut unchanged = unchanged_files(&new, &changes);
-    unchanged.retain(|file| filter.matches(file.path));
-
     let progress = Progress::new(&env.printer);
-    let versions = [(old_name.as_str(), &old), (new_name.as_str(), &new)];
-    let mut reader = TableReader::new(&client, versions, args.max_download.0, &progress);
-    let skipped = reader.read_changed(&mut changes).await?;
-    let (comparison, comparison_notes) = reader.compare(&changes, &mut unchanged).await?;
-
-    let view = DiffView { old: old_name, new: new_name, changes, comparison, comparison_notes };
-    env.printer.show(&view)?;
-    if !view.changes.is_empty() && !env.printer.is_structured_format() {
-        env.printer.note(&view.summary());
-        view.column_summary().iter().for_each(|line| env.printer.note(line));
+    let (names, listings) = ([old_name, new_name], [&old, &new]);
+    let mut builder =
+        DiffBuilder::new(names, listings, |path| filter.matches(path), args.max_download.0);
+    for group in FileGroup::IN_ORDER {
+        let dirs = [temporary_dir()?, temporary_dir()?];
+        let mut tables = builder.select(group);
+        for (side, (listing, dir)) in listings.into_iter().zip(&dirs).enumerate() {
+            download(&client, listing, &mut tables, side, dir.path(), &progress).await?;
+        }
+        tokio::task::block_in_place(|| {
+            builder.read(group, |side, file| {
+                summarize(dirs[side].path(), file.path).map_err(|error| error.to_string())
+            });
+        });
     }
-    if skipped > 0 {
-        let (tables, limit) = (count(skipped, "table"), bytes(args.max_download.0));
-        env.printer.note(&format!(
-            "did not read {tables} beyond {limit}; raise --max-download, or use --include"
-        ));
+
+    let diff = builder.finish();
+    env.printer.show(&DiffView(&diff))?;
+    if !diff.changes.is_empty() && !env.printer.is_structured_format() {
+        env.printer.note(&diff.summary());
+        diff.column_summary().iter().for_each(|line| env.printer.note(&escape_controls(line)));
+    }
+    if let Some(note) = diff.limit_note() {
+        env.printer.note(&note);
     }
     Ok(())
 }
@@ -71,6 +75,59 @@ async fn fetch_listing(
     reference: &DatasetRef,
 ) -> Result<(String, VersionListing)> {
     let version = super::resolve_version(client, reference).await?;
-    let listing = VersionListing::fetch(client, &version.root, &version.in_place).await?;
+    let listing = version_listing(client, &version.root, &version.in_place).await?;
     Ok((format!("{}@{}", reference.name, version.version), listing))
+}
+
+/// Writes the old or new `side` of `tables` below `dir`.
+async fn download(
+    client: &Client,
+    listing: &VersionListing,
+    tables: &mut [&mut FileChange<'_>],
+    side: usize,
+    dir: &Path,
+    progress: &Progress,
+) -> Result<()> {
+    if tables.is_empty() {
+        return Ok(());
+    }
+    if let VersionListing::InPlace(manifest) = listing {
+        fetch_in_place(manifest, tables, side, dir, progress).await;
+        return Ok(());
+    }
+
+    let files = tables.iter().filter_map(|change| match change.files[side] {
+        Some(ListedFile::Stored(file)) => Some(file.clone()),
+        _ => None,
+    });
+    client.fetch_files(&files.collect::<Vec<_>>(), dir, progress).await
+}
+
+/// Copies the old or new `side` of `tables` from the bucket or mount of an in-place version. A failure
+/// only skips the table, because the data of an old version has usually been overwritten.
+async fn fetch_in_place(
+    manifest: &RemoteManifest,
+    tables: &mut [&mut FileChange<'_>],
+    side: usize,
+    dir: &Path,
+    progress: &Progress,
+) {
+    // A failure that every further file would have too, such as missing credentials.
+    let mut common_failure = None::<String>;
+    for change in tables.iter_mut().filter(|change| change.skip_reason.is_empty()) {
+        let Some(ListedFile::InPlace(file)) = change.files[side] else { continue };
+        if let Some(note) = &common_failure {
+            change.skip_reason.clone_from(note);
+            continue;
+        }
+
+        let (source, is_file) = (manifest.source.clone(), manifest.is_file);
+        let single_file =
+            RemoteManifest { source, is_file, revision: None, files: vec![file.clone()] };
+        if let Err(error) = fetch_remote_files(&single_file, dir, progress).await {
+            change.skip_reason = format!("not read: {}", error.message());
+            let is_common = !matches!(error.kind, CliErrorKind::Conflict | CliErrorKind::NotFound);
+            common_failure = is_common.then(|| change.skip_reason.clone());
+        }
+    }
 }

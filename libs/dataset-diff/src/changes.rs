@@ -4,28 +4,26 @@ use std::collections::{BTreeSet, HashSet};
 
 use runyard_blobs::{FileEntry, TreeLink, TreeListing};
 use runyard_checks::TableSummary;
-use runyard_client::Client;
-use runyard_errors::Result;
 use runyard_remote::{RemoteFile, RemoteManifest};
 
-use crate::commands::data::remote::read_manifest;
-
 /// The files of a version.
-pub(in crate::commands::data) enum VersionListing {
+#[derive(Debug)]
+pub enum VersionListing {
     Stored(TreeListing),
     /// The data stays in its bucket or mount, and only this manifest is stored.
     InPlace(RemoteManifest),
 }
 
+/// A file of a [`VersionListing`].
 #[derive(Debug, Clone, Copy)]
-pub(super) enum ListedFile<'l> {
+pub enum ListedFile<'l> {
     Stored(&'l FileEntry),
     Link(&'l TreeLink),
     InPlace(&'l RemoteFile),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::commands::data) enum ChangeKind {
+pub enum ChangeKind {
     Added,
     Removed,
     Modified,
@@ -35,30 +33,32 @@ pub(in crate::commands::data) enum ChangeKind {
 
 /// A file that differs.
 #[derive(Debug)]
-pub(in crate::commands::data) struct FileChange<'l> {
-    pub(in crate::commands::data) path: &'l str,
-    pub(in crate::commands::data) kind: ChangeKind,
+pub struct FileChange<'l> {
+    pub path: &'l str,
+    pub kind: ChangeKind,
     /// The file in the old and in the new version.
-    pub(super) files: [Option<ListedFile<'l>>; 2],
+    pub files: [Option<ListedFile<'l>>; 2],
     /// For a table that was read: its old and new summary.
-    pub(super) table_summaries: [Option<TableSummary>; 2],
+    pub(crate) table_summaries: [Option<TableSummary>; 2],
     /// Why a table was not compared; empty otherwise.
-    pub(super) skip_reason: String,
+    pub skip_reason: String,
     /// What was left out of the file or guessed, or why it is not read as a table.
-    pub(super) remarks: Vec<String>,
+    pub(crate) remarks: Vec<String>,
+    /// Whether it may be a table, and fits in the limit on what is read.
+    pub(crate) is_selected: bool,
 }
 
 impl<'l> FileChange<'l> {
     fn new(path: &'l str, kind: ChangeKind, files: [Option<ListedFile<'l>>; 2]) -> Self {
         let (table_summaries, skip_reason, remarks) = Default::default();
-        Self { path, kind, files, table_summaries, skip_reason, remarks }
+        Self { path, kind, files, table_summaries, skip_reason, remarks, is_selected: false }
     }
 }
 
 impl ChangeKind {
-    pub(super) const ALL: [Self; 4] = [Self::Added, Self::Removed, Self::Modified, Self::Unknown];
+    pub(crate) const ALL: [Self; 4] = [Self::Added, Self::Removed, Self::Modified, Self::Unknown];
 
-    pub(super) fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Added => "added",
             Self::Removed => "removed",
@@ -77,7 +77,7 @@ impl<'l> ListedFile<'l> {
         }
     }
 
-    pub(super) fn size(self) -> u64 {
+    pub(crate) fn size(self) -> u64 {
         match self {
             Self::Stored(file) => file.size,
             Self::Link(_) => 0,
@@ -104,20 +104,7 @@ impl<'l> ListedFile<'l> {
 }
 
 impl VersionListing {
-    /// Fetches the listing of the tree `root`. `in_place_location` is the bucket or mount that holds
-    /// the data, or empty if the blob store does.
-    pub(in crate::commands::data) async fn fetch(
-        client: &Client,
-        root: &str,
-        in_place_location: &str,
-    ) -> Result<Self> {
-        Ok(match in_place_location {
-            "" => Self::Stored(client.tree_listing(root).await?),
-            location => Self::InPlace(read_manifest(client, root, location).await?),
-        })
-    }
-
-    pub(super) fn paths(&self) -> impl Iterator<Item = &str> {
+    pub fn paths(&self) -> impl Iterator<Item = &str> {
         self.sorted_files().into_iter().map(ListedFile::path)
     }
 
@@ -137,10 +124,7 @@ impl VersionListing {
 }
 
 /// Returns the changes from `old` to `new`, sorted by path.
-pub(in crate::commands::data) fn changes<'l>(
-    old: &'l VersionListing,
-    new: &'l VersionListing,
-) -> Vec<FileChange<'l>> {
+pub fn changes<'l>(old: &'l VersionListing, new: &'l VersionListing) -> Vec<FileChange<'l>> {
     let mut sides = [old, new].map(|listing| listing.sorted_files().into_iter().peekable());
     let mut changes = Vec::new();
     while let Some(path) = sides.iter_mut().filter_map(|side| Some(side.peek()?.path())).min() {
@@ -160,7 +144,7 @@ pub(in crate::commands::data) fn changes<'l>(
 }
 
 /// Returns whether each removed file has the content of an added one, as after a move.
-pub(in crate::commands::data) fn are_removals_moves(changes: &[FileChange<'_>]) -> bool {
+pub fn are_removals_moves(changes: &[FileChange<'_>]) -> bool {
     let contents = |kind: ChangeKind| {
         let files = changes.iter().filter(|it| it.kind == kind).flat_map(|it| it.files).flatten();
         let contents = files.map(|file| match file {
@@ -174,7 +158,7 @@ pub(in crate::commands::data) fn are_removals_moves(changes: &[FileChange<'_>]) 
 }
 
 /// Returns the files of `new` that are not among the sorted `changes`, each as if it had been added.
-pub(super) fn unchanged_files<'l>(
+pub(crate) fn unchanged_files<'l>(
     new: &'l VersionListing,
     changes: &[FileChange<'_>],
 ) -> Vec<FileChange<'l>> {
@@ -185,13 +169,13 @@ pub(super) fn unchanged_files<'l>(
 
 /// A column with its type in the old and in the new table. At least one is present.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct ColumnChange<'t> {
-    pub(super) name: &'t str,
-    pub(super) types: [Option<String>; 2],
+pub(crate) struct ColumnChange<'t> {
+    pub(crate) name: &'t str,
+    pub(crate) types: [Option<String>; 2],
 }
 
 /// Returns the columns that were added, removed or given another type, old ones first.
-pub(super) fn column_changes<'t>(
+pub(crate) fn column_changes<'t>(
     old: &'t TableSummary,
     new: &'t TableSummary,
 ) -> Vec<ColumnChange<'t>> {
