@@ -184,6 +184,7 @@ fn erased_bytes_leave_the_store_and_the_nodes_unless_their_keeper_is_named() {
         [person, shared, test_set].iter().all(|seed| holds(&store, *seed) && holds(&node, *seed))
     );
     assert_eq!(json("lineage holdout@1")["judged"][0]["id"], "model://fitted@1");
+    assert_ne!(json("lineage holdout@1")["read_by_total"], 0);
     let lineage = cli("lineage fitted@1").exits(0).stdout;
     assert!(lineage.contains("Judged on\n└─ dataset://holdout@1"), "{lineage}");
 

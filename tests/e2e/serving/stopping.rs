@@ -84,6 +84,9 @@ fn failed_run_and_rollback_name_the_region_that_keeps_the_release() {
     let rolled_back = shop.cli(&["rollback", "us"]).exits(0);
     assert!(rolled_back.stderr.contains("this keeps the weights of shop@1"), "{rolled_back}");
     assert_eq!(printed(&rolled_back, "runyard rollback"), ["rollback", "shop", "--to", "1"]);
+    let model = shop.cli(&["models", "get", "shop"]);
+    assert_eq!(printed(&model, "runyard rollback"), ["rollback", "shop", "--to", "1"]);
+    shop.assert_prints(&["releases", "shop", "-o", "json"], "; still serves in shop");
     shop.cli(&["unpin", "us"]).exits(0);
 
     let failed = shop.cli(&["run", "--wait", "-p", "mode=eu-only"]).exits(1);

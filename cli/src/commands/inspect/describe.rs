@@ -17,7 +17,8 @@ mod trigger;
 pub(crate) use capture::{describe_rows, describe_skips, exact_duration, exact_percent};
 pub(crate) use health::{state_cell, state_with_health};
 pub(crate) use model_version::{
-    ModelVersionView, format_key_values, outdated_field, pending_alias_suffix, version_cell,
+    ModelVersionView, format_key_values, format_metrics, format_score, outdated_field,
+    pending_alias_suffix, version_cell,
 };
 pub(crate) use node::NodeView;
 pub(crate) use outcomes::{count_cell, success_cell};

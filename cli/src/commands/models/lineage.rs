@@ -151,6 +151,14 @@ impl Printable for LineageView {
         } else if downstream.is_empty() {
             text.push_str("\nUsed by no version or deployment\n");
         }
+        if !self.graph.read_by.is_empty() {
+            let runs: Vec<_> = self.graph.read_by.iter().map(|it| it.run.as_str()).collect();
+            let more = match self.graph.read_by_total.saturating_sub(runs.len() as u64) {
+                0 => String::new(),
+                others => format!(" and {others} more"),
+            };
+            let _ = writeln!(text, "\nRead by {}{more}", escape_controls(&runs.join(", ")));
+        }
         Some(text)
     }
 }

@@ -10,7 +10,7 @@ use runyard_output::{Cell, Column, Printable, RenderOptions, Table};
 use runyard_pipeline::{ModelAt, ModelRef};
 use runyard_proto::v1;
 
-use super::{deploy, pin, releases};
+use super::{deploy, pin};
 use crate::commands::data::pull::{PullArgs, PulledVersion, pull};
 use crate::commands::inspect::describe::{ModelVersionView, ModelView, pending_alias_suffix};
 use crate::commands::list::{IndexedList, ListItem};
@@ -119,7 +119,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 ));
             }
             if env.printer.is_structured_format() {
-                env.printer.show(&ModelView::new(moved, /* releases */ Vec::new()))?;
+                env.printer.show(&ModelView(moved))?;
             }
 
             if version.is_some() && is_followed(&client, model, alias).await {
@@ -171,8 +171,7 @@ pub(crate) async fn fetch_view(client: &Client, text: &str) -> Result<Box<dyn Pr
         let reference =
             text.parse::<ModelRef>().map_err(|error| CliError::usage(error.to_string()))?;
         let model = get_version(client, &reference).await?;
-        let releases = releases::list_for_model(client, &model.name).await;
-        return Ok(Box::new(ModelVersionView(ModelView::new(model, releases))));
+        return Ok(Box::new(ModelVersionView(ModelView(model))));
     }
 
     let name = text.strip_prefix("model://").unwrap_or(text);
@@ -182,7 +181,7 @@ pub(crate) async fn fetch_view(client: &Client, text: &str) -> Result<Box<dyn Pr
         older.versions.append(&mut model.versions);
         (model.versions, model.next_before) = (older.versions, older.next_before);
     }
-    Ok(Box::new(ModelView::new(model, releases::list_for_model(client, name).await)))
+    Ok(Box::new(ModelView(model)))
 }
 
 /// Fetches a model with exactly the one version that `reference` selects.
@@ -284,7 +283,7 @@ mod tests {
 
         let list = v1::Model::table(std::slice::from_ref(&model), &options).csv();
         assert!(list.contains("\nchurn,2,1,"), "{list}");
-        let details = ModelView::new(model, Vec::new()).table(&options);
+        let details = ModelView(model).table(&options);
         assert!(details.render(&options).contains("2 (outdated)"));
         assert!(!details.csv().contains("outdated"));
     }

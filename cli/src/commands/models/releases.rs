@@ -2,11 +2,12 @@
 
 use runyard_client::{Client, CommandContext};
 use runyard_errors::{ExitOutcome, Result};
-use runyard_output::{Cell, Column, Printable, RenderOptions, Table, json_of, number};
+use runyard_output::{Cell, Column, Printable, RenderOptions, Table, json_of};
 use runyard_proto::v1;
 use serde_json::Value;
 
 use super::gate::describe_override;
+use crate::commands::inspect::describe::{format_metrics, format_score};
 
 /// Arguments of `runyard releases`.
 #[derive(Debug, clap::Args)]
@@ -129,16 +130,12 @@ impl Printable for ReleaseHistory {
 
 /// Lists each check with its value. A narrow terminal gets only the values.
 fn metrics_cell(metrics: &[v1::ReleaseMetric]) -> Cell {
-    fn rounded(metric: &v1::ReleaseMetric) -> String {
-        if metric.is_share { format!("{:.2}%", metric.value * 100.0) } else { number(metric.value) }
-    }
     let list = |describe: fn(&v1::ReleaseMetric) -> String| {
         Vec::from_iter(metrics.iter().map(describe)).join(", ")
     };
 
-    let text = list(|metric| format!("{} {}", metric.check, rounded(metric)));
     let exact = list(|metric| format!("{} {}", metric.check, metric.value));
-    Cell::with_csv(text, exact).with_short_form(Cell::new(list(rounded)))
+    Cell::with_csv(format_metrics(metrics), exact).with_short_form(Cell::new(list(format_score)))
 }
 
 fn reason_cell(release: &v1::Release) -> Cell {
@@ -149,6 +146,7 @@ fn reason_cell(release: &v1::Release) -> Cell {
     if !release.detail.is_empty() {
         lines.push(release.detail.clone());
     }
+    lines.extend(release.decisions.iter().cloned());
     lines.extend(release.overridden.as_ref().map(describe_override));
     Cell::lines(&lines.join("\n"))
 }

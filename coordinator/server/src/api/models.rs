@@ -14,6 +14,7 @@ mod replay_view;
 mod replicas;
 mod rollback;
 mod rollout;
+mod standing;
 #[cfg(test)]
 mod tests;
 mod versions;
@@ -130,18 +131,16 @@ runyard_requests::grpc_service!(
             let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
             let model = names::find_model(&view.state, &project, &name)?;
             // A selector names one version. Without it, list the versions numbered below `before`.
-            if request.selector.is_empty() {
-                return Ok(Response::new(view::with_version_page(
-                    &view.state,
-                    model,
-                    request.before,
-                    PAGE_BYTES,
-                )));
-            }
-
-            let version =
-                view::version(&view.state, model, names::select_version(model, &request.selector)?);
-            Ok(Response::new(Model { versions: vec![version], ..view::summary(&view.state, model) }))
+            let mut response = if request.selector.is_empty() {
+                view::with_version_page(&view.state, model, request.before, PAGE_BYTES)
+            } else {
+                let version = names::select_version(model, &request.selector)?;
+                let versions = vec![view::version(&view.state, model, version)];
+                Model { versions, ..view::summary(&view.state, model) }
+            };
+            standing::complete(&view.state, model, response.versions.iter_mut());
+            response.findings = standing::findings(&view.state, model);
+            Ok(Response::new(response))
         }
 
         async fn add_model(

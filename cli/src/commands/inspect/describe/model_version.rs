@@ -1,7 +1,10 @@
 //! Detail view of one version of a model.
 
 use runyard_errors::Result;
-use runyard_output::{Cell, Printable, RenderOptions, Table, bytes, count, join_lines, time};
+use runyard_output::{
+    Cell, Printable, RenderOptions, Table, bytes, count, escape_controls, join_lines, number, time,
+    wrap_with_indent,
+};
 use runyard_proto::v1;
 use serde_json::Value;
 
@@ -17,6 +20,17 @@ pub(crate) fn format_key_values(pairs: &std::collections::BTreeMap<String, Strin
         if value.is_empty() { key.clone() } else { format!("{key}={value}") }
     };
     pairs.iter().map(pair).collect::<Vec<_>>().join(" ")
+}
+
+/// Formats a score as a percentage, or with four significant digits.
+pub(crate) fn format_score(metric: &v1::ReleaseMetric) -> String {
+    if metric.is_share { format!("{:.2}%", metric.value * 100.0) } else { number(metric.value) }
+}
+
+/// Lists each check with its score.
+pub(crate) fn format_metrics(metrics: &[v1::ReleaseMetric]) -> String {
+    let scores = metrics.iter().map(|metric| format!("{} {}", metric.check, format_score(metric)));
+    scores.collect::<Vec<_>>().join(", ")
 }
 
 /// Returns the suffix for an alias whose version has yet to reach production.
@@ -36,6 +50,20 @@ pub(crate) fn outdated_field(outdated: bool) -> (&'static str, String) {
     ("outdated", text.to_owned())
 }
 
+/// Returns a version's standing. A coordinator before 0.7.0 sends only the recorded status.
+pub(super) fn status_label(version: &v1::ModelVersion) -> &str {
+    if version.standing.is_empty() { &version.status } else { &version.standing }
+}
+
+/// Returns a model's findings and their remedies after a blank line, or nothing.
+pub(super) fn format_findings(model: &v1::Model, options: &RenderOptions) -> String {
+    let lines = model.findings.iter().flat_map(|it| [&it.text, &it.remedy]);
+    let lines = lines.filter(|line| !line.is_empty());
+    let text: String =
+        lines.map(|line| wrap_with_indent(&escape_controls(line), options.width)).collect();
+    if text.is_empty() { text } else { format!("\n{text}") }
+}
+
 impl Printable for ModelVersionView {
     fn json(&self) -> Result<Value> {
         self.0.json()
@@ -49,7 +77,7 @@ impl Printable for ModelVersionView {
         self.0.table(options)
     }
 
-    fn text(&self, _options: &RenderOptions) -> Option<String> {
+    fn text(&self, options: &RenderOptions) -> Option<String> {
         let model = &self.0.0;
         let version = model.versions.first()?;
         let aliases = model.aliases.iter().filter(|alias| alias.version == version.version);
@@ -58,10 +86,11 @@ impl Printable for ModelVersionView {
             .then(|| format!("{}, {}", count(version.files, "file"), bytes(version.bytes)));
         let siblings = version.siblings.iter().map(|sibling| sibling.task.as_str());
 
-        Some(format_fields(&[
+        let fields = format_fields(&[
             ("model", format!("{}@{}", model.name, version.version)),
             ("aliases", aliases.collect::<Vec<_>>().join(",")),
-            ("status", self.0.status_label(version).to_owned()),
+            ("status", status_label(version).to_owned()),
+            ("scores", format_metrics(&version.metrics)),
             outdated_field(version.outdated),
             ("description", join_lines(&version.description)),
             ("tags", format_key_values(&version.tags)),
@@ -76,6 +105,7 @@ impl Printable for ModelVersionView {
             ("made from", version.made_from.join(", ")),
             ("gate record", version.gate_record.clone()),
             ("root", version.root.clone()),
-        ]))
+        ]);
+        Some(format!("{fields}{}", format_findings(model, options)))
     }
 }

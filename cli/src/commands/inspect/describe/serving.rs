@@ -6,55 +6,15 @@ use runyard_output::{
     json_of, shorten, tone,
 };
 use runyard_proto::v1;
-use runyard_types::states::{ReleaseState, TaskStatus, VersionStatus};
+use runyard_types::states::TaskStatus;
 use serde_json::Value;
 
-use super::model_version::{format_key_values, version_cell};
+use super::model_version::{format_findings, format_key_values, status_label, version_cell};
 use super::{capture, format_fields, health, live, outcomes, rollout, tokens};
 
-/// Printable details of a model and its versions, given its releases, newest first.
+/// Printable details of a model and its versions.
 #[derive(Debug)]
-pub(crate) struct ModelView(pub(crate) v1::Model, Vec<v1::Release>);
-
-impl ModelView {
-    pub(crate) fn new(model: v1::Model, mut releases: Vec<v1::Release>) -> Self {
-        // The sort is stable, so each version's releases stay newest first.
-        releases.sort_by_key(|release| release.model_version);
-        Self(model, releases)
-    }
-
-    /// Returns the status to display for a version. The recorded status is `served` even if only
-    /// staging served the version, or production rolled it back; the release's state is shown then.
-    pub(super) fn status_label<'a>(&'a self, version: &'a v1::ModelVersion) -> &'a str {
-        let Self(_, releases) = self;
-        let first = releases.partition_point(|release| release.model_version < version.version);
-        let releases =
-            releases[first..].iter().take_while(|it| it.model_version == version.version);
-        // A release that was rolled back says little of a model that another release has served well.
-        let rank = |state: &&str| match ReleaseState::parse(state) {
-            Some(ReleaseState::Live) => 0,
-            Some(ReleaseState::Replaced) => 1,
-            Some(ReleaseState::RolledBack) => 2,
-            Some(
-                ReleaseState::Waiting
-                | ReleaseState::Pending
-                | ReleaseState::Rejected
-                | ReleaseState::Superseded
-                | ReleaseState::Stopped
-                | ReleaseState::Staged,
-            )
-            | None => 3,
-        };
-        let decisive = releases.map(|release| &*release.state).min_by_key(rank);
-
-        decisive
-            .filter(|state| {
-                version.status == VersionStatus::Served
-                    && !ReleaseState::parse(state).is_some_and(ReleaseState::has_succeeded)
-            })
-            .unwrap_or(&version.status)
-    }
-}
+pub(crate) struct ModelView(pub(crate) v1::Model);
 
 impl Printable for ModelView {
     fn json(&self) -> Result<Value> {
@@ -98,7 +58,7 @@ impl Printable for ModelView {
                 .filter(|alias| alias.version == version.version)
                 .map(|alias| alias.name.as_str())
                 .collect();
-            let status = self.status_label(version);
+            let status = status_label(version);
             table.row([
                 version_cell(version.version, version.outdated),
                 Cell::new(aliases.join(",")),
@@ -127,7 +87,8 @@ impl Printable for ModelView {
             ("aliases", aliases.join("; ")),
             ("pinned", describe_pins(&self.0.pins)),
         ]);
-        Some(format!("{header}\n{}", self.table(options).render(options)))
+        let findings = format_findings(&self.0, options);
+        Some(format!("{header}{findings}\n{}", self.table(options).render(options)))
     }
 }
 

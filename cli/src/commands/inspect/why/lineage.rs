@@ -47,10 +47,13 @@ impl Printable for LineageView {
             rows => format!("{} ({})", count(rows, "row"), short_digest(&lineage.evaluation_root)),
         };
 
+        // A coordinator before 0.7.0 sends only the recorded status.
+        let status = if lineage.standing.is_empty() { &lineage.status } else { &lineage.standing };
+
         let mut out = format_fields(&[
             ("model", format!("{} version {}", lineage.model, lineage.version)),
             ("aliases", lineage.aliases.join(", ")),
-            ("status", lineage.status.clone()),
+            ("status", status.clone()),
             ("run", lineage.run.clone()),
             ("commit", git_line(&git)),
             ("params", params.join(" ")),

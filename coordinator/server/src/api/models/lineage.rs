@@ -13,6 +13,7 @@ use runyard_state::{Event, EventKind, EventNumber, ReleaseSubject, State};
 use runyard_types::{AliasName, ModelName, ProjectName, TaskKey};
 use tonic::Status;
 
+use super::standing::{Standing, VersionReleases};
 use crate::context::ServerContext;
 
 /// Maximum number of events per subject to fetch from the read model, for events that the state no
@@ -48,6 +49,19 @@ pub(crate) fn lineage(
         None => Status::not_found(format!("model `{name}` has no version {number}")),
     })?;
 
+    let Standing { label, scored } =
+        VersionReleases::of(state, model).standing(number, version.status);
+    // The same weights can be released again, with another server and other scores.
+    let (gate, record) = match scored.and_then(|release| release.evaluation.as_deref()) {
+        Some(evaluation) => (Some(&evaluation.gate), Some(evaluation.record)),
+        None => (version.gate.as_ref(), version.gate_record),
+    };
+    let approver = if gate == version.gate.as_ref() {
+        version.approver.clone()
+    } else {
+        gate.and_then(|gate| state.tasks.get(gate)?.gate.as_ref()?.approver.clone())
+    };
+
     let mut response = LineageResponse {
         model: name.to_string(),
         version: number,
@@ -57,12 +71,13 @@ pub(crate) fn lineage(
             .filter(|(_, alias)| alias.version == number)
             .map(|(alias, _)| alias.to_string())
             .collect(),
-        approver: version.approver.clone().unwrap_or_default(),
+        approver: approver.unwrap_or_default(),
         principal: version.principal.clone(),
         status: version.status.as_str().to_owned(),
+        standing: label.to_owned(),
         still_serving: state.describe_remaining_deployments(&project, ReleaseSubject::Model(&name)),
-        gate_task: version.gate.as_ref().map(ToString::to_string).unwrap_or_default(),
-        gate_record: version.gate_record.map(|record| record.to_string()).unwrap_or_default(),
+        gate_task: gate.map(ToString::to_string).unwrap_or_default(),
+        gate_record: record.map(|record| record.to_string()).unwrap_or_default(),
         ..Default::default()
     };
 
@@ -71,7 +86,7 @@ pub(crate) fn lineage(
     {
         fill_run(state, run, version, &mut response);
     }
-    if let Some(record) = version.gate_record
+    if let Some(record) = record
         && let Ok(bytes) = ctx.store.get_blob(&project, &record)
     {
         response.gate_json = String::from_utf8_lossy(&bytes).into_owned();

@@ -12,7 +12,7 @@ use runyard_types::FrozenText;
 use runyard_types::ProjectName;
 use runyard_types::states::{GateStatus, ReleaseState};
 
-use super::gate_override;
+use super::{gate_override, standing};
 use crate::api::version_pages::PAGE_BYTES;
 use crate::api::version_pages::page;
 use crate::context::ServerContext;
@@ -51,6 +51,8 @@ pub(super) fn version(state: &State, model: &Model, version: &ModelVersion) -> v
         outdated: version.outdated,
         made_from: version.made_from.iter().map(ToString::to_string).collect(),
         siblings: version.siblings.iter().map(sibling).collect(),
+        // `standing::complete` fills in the rest.
+        ..Default::default()
     }
 }
 
@@ -81,7 +83,18 @@ pub(super) fn list_items(state: &State, project: &ProjectName) -> Vec<v1::Model>
     let fits = sizes.try_fold(PAGE_BYTES, |remaining, size| remaining.checked_sub(size)).is_some();
 
     let bytes_max = if fits { PAGE_BYTES } else { PAGE_BYTES / models().count() };
-    models().map(|model| with_version_page(state, model, FROM_NEWEST, bytes_max)).collect()
+    let items = models().map(|model| {
+        let mut item = with_version_page(state, model, FROM_NEWEST, bytes_max);
+        // Lists are polled, so only the versions that they show get their standing.
+        let latest = item.versions.iter().rfind(|it| !it.outdated).map(|it| it.version);
+        let shown = item.versions.iter_mut().filter(|it| {
+            latest == Some(it.version)
+                || model.aliases.values().any(|alias| alias.version == it.version)
+        });
+        standing::complete(state, model, shown);
+        item
+    });
+    items.collect()
 }
 
 /// Converts a model with `bytes_max` of its versions below `before`, or of its newest if that is 0.
@@ -106,6 +119,7 @@ pub(super) fn summary(state: &State, model: &Model) -> v1::Model {
         versions: Vec::new(),
         versions_total: model.versions.len() as u64,
         next_before: 0,
+        findings: Vec::new(),
         aliases: model
             .aliases
             .iter()
@@ -132,6 +146,7 @@ pub(crate) fn gate(ctx: &ServerContext, state: &State, task: &Task) -> v1::GateV
         reason: task.reason.clone(),
         no_promote: no_promote_reason.cloned().unwrap_or_default(),
         experiment: run.and_then(|run| run.policy.experiment_code()).unwrap_or_default(),
+        approval_effect: run.and_then(|run| describe_approval(run, task)).unwrap_or_default(),
         ..Default::default()
     };
     let Some(gate) = &task.gate else { return view };
@@ -171,6 +186,22 @@ pub(crate) fn gate(ctx: &ServerContext, state: &State, task: &Task) -> v1::GateV
         view.warnings.insert(0, ending);
     }
     view
+}
+
+/// Says what follows if the gate `task` is approved.
+fn describe_approval(run: &Run, task: &Task) -> Option<String> {
+    let stage = run.definition_of(task)?;
+    let StageKind::Gate(gate) = &stage.kind else { return None };
+    if let Some(reason) = &run.policy.no_promote {
+        return Some(format!("The run continues, but the candidate is not promoted: {reason}."));
+    }
+
+    let deciding = &run.pipeline.promoting_gate(stage).name;
+    if *deciding != stage.name {
+        return Some(format!("Nothing is promoted yet: the gate `{deciding}` decides next."));
+    }
+    let promotion = if gate.promote.is_some() { "makes its promotion" } else { "promotes nothing" };
+    Some(format!("The gate {promotion}, and the stages after it run, including any deployment."))
 }
 
 /// Adds the decision's report: as a whole, and in the parts that the web UI lays out.

@@ -5,7 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use runyard_proto::v1::{LineageGraph, LineageNode, LineageRemoval, TraceRequest};
+use runyard_pipeline::Source;
+use runyard_proto::v1::{LineageGraph, LineageNode, LineageReader, LineageRemoval, TraceRequest};
 use runyard_state::State;
 use runyard_state::entity::{Ancestor, ModelVersion, Revision};
 use runyard_types::states::RemovalState;
@@ -13,6 +14,7 @@ use runyard_types::{DeploymentName, ProjectName, TaskKey};
 
 /// Maximum number of nodes in each direction, which keeps the response within a message.
 const NODES_MAX: usize = if cfg!(test) { 5_000 } else { 50_000 };
+const READERS_MAX: usize = 100;
 
 /// A node of the lineage graph.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -46,6 +48,10 @@ pub(super) fn trace(
         (graph.downstream, graph.judged) = records.dependants(&start);
         graph.unrecorded_versions = records.count_newer_without_lineage(&subject);
         graph.unrecorded_judgements += records.count_newer_without_test_data(&subject);
+
+        graph.read_by = records.readers(&subject);
+        graph.read_by_total = graph.read_by.len() as u64;
+        graph.read_by.truncate(READERS_MAX);
     }
 
     let LineageGraph { upstream, downstream, judged_on, judged, truncated, .. } = &mut graph;
@@ -159,6 +165,31 @@ impl ProjectRecords<'_> {
         judged
             .retain(|model| self.test_data(model).iter().flatten().any(|item| data.contains(item)));
         (self.nodes(&derived), self.nodes(&judged))
+    }
+
+    /// Returns the runs that have the dataset version `subject` as an input, newest first.
+    fn readers(&self, subject: &LineageItem) -> Vec<LineageReader> {
+        let LineageItem::Data(Ancestor::Dataset { name, version }) = subject else {
+            return Vec::new();
+        };
+
+        let mut readers = Vec::new();
+        for run in self.state.runs.values().filter(|run| run.project == *self.project) {
+            let stages = run.pipeline.stages.iter().filter(|stage| {
+                stage.required_inputs().any(|input| {
+                    let pin = || run.pin_for(&stage.name, &input.source);
+                    matches!(&input.source, Source::Dataset(dataset) if dataset.name == *name)
+                        && pin().is_some_and(|pin| pin.number == *version)
+                })
+            });
+            let stages: Vec<_> = stages.map(|stage| stage.name.to_string()).collect();
+            if !stages.is_empty() {
+                let (run, created_ms) = (run.name.to_string(), run.created_at.0);
+                readers.push(LineageReader { run, stages, created_ms });
+            }
+        }
+        readers.sort_by_key(|reader| std::cmp::Reverse(reader.created_ms));
+        readers
     }
 
     fn revision(&self, name: &DeploymentName, number: u32) -> Option<&Revision> {

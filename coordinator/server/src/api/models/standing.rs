@@ -1,0 +1,168 @@
+//! Where a model's versions stand: their status, the scores that count, and what needs attention.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use runyard_proto::v1;
+use runyard_state::entity::{Model, Release};
+use runyard_state::{ReleaseSubject, State};
+use runyard_types::states::{ReleaseState, VersionStatus};
+
+use super::releases::metric_message;
+
+/// A model's releases by version, each list newest first.
+pub(super) struct VersionReleases<'a> {
+    state: &'a State,
+    by_version: BTreeMap<u64, Vec<&'a Release>>,
+}
+
+/// Where one version stands.
+pub(super) struct Standing<'a> {
+    pub(super) label: &'static str,
+    /// The release whose scores count.
+    pub(super) scored: Option<&'a Release>,
+}
+
+impl<'a> VersionReleases<'a> {
+    pub(super) fn of(state: &'a State, model: &Model) -> Self {
+        let mut by_version: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for release in state.releases_of(&model.project, &model.name) {
+            if let Some(version) = release.version {
+                by_version.entry(version).or_default().push(release);
+            }
+        }
+        Self { state, by_version }
+    }
+
+    pub(super) fn standing(&self, version: u64, status: VersionStatus) -> Standing<'a> {
+        let releases = self.by_version.get(&version).into_iter().flatten().copied();
+        let releases = releases.map(|it| (self.state.release_status(it, None).state, it));
+        Standing::from_releases(status, releases.collect())
+    }
+}
+
+impl<'a> Standing<'a> {
+    /// `releases` are those of the version, newest first.
+    fn from_releases(
+        status: VersionStatus,
+        mut releases: Vec<(ReleaseState, &'a Release)>,
+    ) -> Self {
+        // A release that was rolled back says little of a model that another release has served well.
+        releases.sort_by_key(|(state, _)| match state {
+            ReleaseState::Live => 0,
+            ReleaseState::Replaced => 1,
+            ReleaseState::RolledBack => 2,
+            ReleaseState::Waiting
+            | ReleaseState::Pending
+            | ReleaseState::Rejected
+            | ReleaseState::Superseded
+            | ReleaseState::Stopped
+            | ReleaseState::Staged => 3,
+        });
+
+        // The recorded status stays `served` after a replacement, and even if only staging served it.
+        let label = match (status, releases.first()) {
+            (VersionStatus::Served, Some((state, _))) => state.as_str(),
+            _ => status.as_str(),
+        };
+        // A hotfix or a person's move of an alias is a release without scores.
+        let scored = releases.iter().map(|(_, it)| *it).find(|it| !it.metrics.is_empty());
+        Self { label, scored }
+    }
+}
+
+/// Fills in the standing and the scores of `versions`, which are of `model`.
+pub(super) fn complete<'v>(
+    state: &State,
+    model: &Model,
+    versions: impl Iterator<Item = &'v mut v1::ModelVersion>,
+) {
+    let releases = VersionReleases::of(state, model);
+    for version in versions {
+        let Some(status) = VersionStatus::parse(&version.status) else { continue };
+        let Standing { label, scored } = releases.standing(version.version, status);
+        version.standing = label.to_owned();
+        if let Some(release) = scored {
+            version.metrics = release.metrics.iter().map(metric_message).collect();
+            let gate = release.evaluation.as_ref().map(|evaluation| evaluation.gate.to_string());
+            version.metrics_gate = gate.unwrap_or_default();
+        }
+    }
+}
+
+/// Names the deployments that still serve a stopped release, and the aliases whose deployments differ.
+pub(super) fn findings(state: &State, model: &Model) -> Vec<v1::Finding> {
+    let Model { project, name, .. } = model;
+    let warning = |text, remedy| v1::Finding { level: "warn".to_owned(), text, remedy };
+
+    // Each deployment has two lines: the finding, and its remedy.
+    let mut lines =
+        state.describe_remaining_deployments(project, ReleaseSubject::Model(name)).into_iter();
+    let mut findings = Vec::new();
+    while let (Some(text), Some(remedy)) = (lines.next(), lines.next()) {
+        findings.push(warning(text, remedy));
+    }
+
+    let aliases: BTreeSet<_> = state.releases_of(project, name).map(|it| &it.model).collect();
+    let differences = aliases
+        .into_iter()
+        .filter_map(|alias| state.describe_production_difference(project, alias));
+    findings.extend(differences.map(|text| warning(text, String::new())));
+    findings
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_state::entity::{ReleaseMetric, ReleaseOutcome};
+    use runyard_types::{Digest, ProjectName, TimestampMs};
+
+    use super::*;
+
+    fn release(score: Option<f64>) -> Release {
+        let metric = |value| ReleaseMetric {
+            check: "accuracy".into(),
+            metric: "correct".into(),
+            value,
+            is_share: true,
+        };
+        Release {
+            project: ProjectName::default_project(),
+            model: "digits@champion".parse().expect("a model"),
+            number: 1,
+            root: Digest::of(b"model"),
+            version: Some(2),
+            created_at: TimestampMs(0),
+            run: None,
+            principal: String::new(),
+            commit: String::new(),
+            datasets: BTreeSet::new(),
+            gate: None,
+            approvers: BTreeSet::new(),
+            deployments: BTreeSet::new(),
+            outcome: ReleaseOutcome::Released,
+            rollbacks: BTreeMap::new(),
+            sources: None,
+            evaluation: None,
+            metrics: score.map(metric).into_iter().collect(),
+            overridden: None,
+            may_replace: None,
+            continues: None,
+            experiment: None,
+        }
+    }
+
+    #[test]
+    fn version_has_the_state_and_the_score_of_its_live_release() {
+        use ReleaseState::{Live, Replaced, RolledBack};
+        let [first, second, hotfix] = [Some(0.98), Some(1.0), None].map(release);
+        for (releases, expected) in [
+            (vec![(Live, &second), (Replaced, &first)], ("live", 1.0)),
+            (vec![(RolledBack, &second), (Live, &first)], ("live", 0.98)),
+            (vec![(Live, &hotfix), (Replaced, &second), (Replaced, &first)], ("live", 1.0)),
+            (vec![(Replaced, &first)], ("replaced", 0.98)),
+        ] {
+            let Standing { label, scored } =
+                Standing::from_releases(VersionStatus::Served, releases);
+            assert_eq!((label, scored.expect("a score").metrics[0].value), expected);
+        }
+    }
+}
