@@ -133,7 +133,7 @@ fn deployment_shows_each_revisions_traffic_and_only_an_operator_rolls_it_back() 
     let entries = ["vera refused served", "olga ok served", "olga ok served"];
     assert_audited(&cluster, "Rollback", &entries);
     ui.go("/models/served");
-    ui.wait_for_texts("[aria-label=Versions] .state", &["rolled back", "rolled back", "served"]);
+    ui.wait_for_texts("[aria-label=Versions] .state", &["rolled back", "rolled back", "live"]);
     ui.assert_harmless();
 }
 

@@ -62,7 +62,7 @@ fn models_and_datasets_show_versions_metrics_lineage_and_files() {
     ui.wait_for_route("q=pet");
     ui.wait_for_texts("tbody td:first-child", &["pets"]);
     ui.click("tbody a");
-    ui.wait_for_text("90.00% +10.00 pt against version 1");
+    ui.wait_for_texts(".trend-value", &["90.00%"]);
     ui.wait_for_element(".trend canvas");
     ui.wait_for_texts("[aria-label=Versions] td:nth-child(4)", &["90.00%", "80.00%"]);
     assert_eq!(ui.count("[aria-label=Versions] .chip[title^=Protected]"), 1);
@@ -80,10 +80,14 @@ fn models_and_datasets_show_versions_metrics_lineage_and_files() {
     ui.wait_for_route("/datasets/photos?version=1");
     ui.wait_for_texts(".graph-title b", &["photos@1", "pets@1"]);
     ui.wait_for_text("<img src=x onerror=window.owned=14>.txt");
+    ui.wait_for_texts(".lineage-read-by a", &["pets-1"]);
     ui.assert_harmless();
     ui.go("/datasets/photos");
     ui.wait_for_texts("[aria-label=Versions] td:first-child", &["photos@2", "photos@1"]);
     ui.wait_for_texts("[aria-label='Triggered pipelines'] a", &["pets-2"]);
+    ui.click_text("button", "Compare");
+    ui.wait_for_texts(".diff-summary", &["photos@1 → photos@2: 1 modified"]);
+    ui.wait_for_text("200 → 200 rows");
     ui.go("/datasets/photos?before=2");
     ui.wait_for_texts("[aria-label=Versions] td:first-child", &["photos@1"]);
     ui.assert_harmless();

@@ -41,6 +41,9 @@ fn model_and_deployment_show_their_releases_and_what_waits() {
         assert_eq!(ui.texts(&column("metric"))[1], "0.9");
         assert_eq!(ui.texts(&column("approver")), ["", "admin"]);
         assert!(ui.texts(&column("reason"))[0].contains(EVIL));
+        let decisions = ui.texts(".release-decision").join("; ");
+        assert!(decisions.contains("rejected by admin; "), "{decisions}");
+        assert!(decisions.ends_with("approved by admin: ok"), "{decisions}");
         ui.assert_harmless();
     }
 

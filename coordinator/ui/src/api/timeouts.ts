@@ -6,5 +6,5 @@ const DEFAULT_MS = 30_000;
 const PREVIEW_MS = 150_000;
 
 export function timeoutMs(url: string): number {
-  return /^api\/v1\/(table\?|gate-diff\/|rpc\/Pipelines\/(Start|GetParameters))/.test(url) ? PREVIEW_MS : DEFAULT_MS;
+  return /^api\/v1\/(table\?|gate-diff\/|dataset-diff\?|rpc\/Pipelines\/(Start|GetParameters))/.test(url) ? PREVIEW_MS : DEFAULT_MS;
 }

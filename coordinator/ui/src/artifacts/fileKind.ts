@@ -3,7 +3,7 @@
 export type FileKind = "image" | "audio" | "table" | "markdown" | "notebook" | "text" | "binary";
 
 const EXTENSIONS: [FileKind, RegExp][] = [
-  ["image", /\.(png|jpe?g|gif|webp)$/i],
+  ["image", /\.(png|jpe?g|gif|bmp|webp)$/i],
   ["audio", /\.(wav|mp3|flac|ogg|opus|m4a)$/i],
   ["table", /\.(csv|tsv|jsonl|ndjson|parquet|pq|arrow|feather)(\.(gz|gzip|zst))?$/i],
   ["markdown", /\.(md|markdown)$/i],

@@ -1,12 +1,13 @@
 // One dataset: its versions, and the pipelines that a new one starts.
 
 import { useRpc, type DataFiring, type Dataset, type DatasetVersion } from "../../api";
-import { Age, Card, Chip, DataTable, EmptyState, Loaded, Page, StateBadge, type Column } from "../../components";
+import { Age, Card, Chip, DataTable, EmptyState, Loaded, Message, Page, StateBadge, type Column } from "../../components";
 import { formatBytes, formatCount } from "../../format";
 import { links } from "../../router";
 import { describeRows } from "../deployments/capture";
 import { LineageCard } from "../models/Lineage";
-import { AliasChip, OutdatedChip, RunLink, SLOW_POLL, SubjectHistory, useVersionsBefore, versionPage, VersionPager } from "../models/shared";
+import { AliasChip, OutdatedChip, RunLink, SLOW_POLL, SubjectHistory, useVersionsBefore, VersionName, versionPage, VersionPager } from "../models/shared";
+import { CompareVersions } from "./DatasetDiff";
 
 export function DatasetOverview({ name }: { name: string }) {
   const query = useRpc("Datasets/Get", { name, before: useVersionsBefore(), limit: 100 }, { ...SLOW_POLL, keepPrevious: true });
@@ -18,6 +19,7 @@ export function DatasetOverview({ name }: { name: string }) {
       <Loaded query={query}>
         {(dataset) => (
           <>
+            <CompareVersions dataset={dataset} />
             <VersionTable dataset={dataset} />
             {dataset.latest > 0 && <LineageCard title={`Lineage of version ${dataset.latest}`} reference={`dataset://${name}@${dataset.latest}`} />}
             {dataset.triggers.length > 0 && <Triggers dataset={dataset} />}
@@ -46,7 +48,7 @@ export function DatasetAliases({ dataset, version }: { dataset: Dataset; version
 
 function VersionTable({ dataset }: { dataset: Dataset }) {
   const columns: Column<DatasetVersion>[] = [
-    { key: "version", title: "Version", render: ({ version }) => <a href={links.dataset(dataset.name, { version })}><b>{dataset.name}@{version}</b></a> },
+    { key: "version", title: "Version", render: ({ version }) => <a href={links.dataset(dataset.name, { version })}><VersionName name={dataset.name} version={version} /></a> },
     { key: "aliases", title: "Aliases", render: ({ version }) => <DatasetAliases dataset={dataset} version={version} /> },
     { key: "message", title: "Message", wide: true, render: (it) => <span class="clamped">{it.in_place && <Chip title={it.in_place}>in place</Chip>} {describeVersion(it)}</span> },
     { key: "files", title: "Files", numeric: true, render: (it) => formatCount(it.files) },
@@ -72,7 +74,7 @@ const TRIGGER_COLUMNS: Column<TriggerRow>[] = [
   { key: "pipeline", title: "Pipeline", render: (it) => <b>{it.pipeline}</b> },
   { key: "cause", title: "Last cause", render: (it) => it.firing?.cause },
   { key: "state", title: "State", render: ({ firing }) => firing && <StateBadge state={firing.state} tone={firing.state === "started" ? "good" : undefined} /> },
-  { key: "run", title: "Run", wide: true, render: ({ firing }) => <><RunLink run={firing?.run ?? ""} /> {firing?.reason}</> },
+  { key: "run", title: "Run", wide: true, render: ({ firing }) => <><RunLink run={firing?.run ?? ""} /> <Message text={firing?.reason ?? ""} /></> },
   { key: "age", title: "Time", class: "muted", render: (it) => <Age ms={it.firing?.at_ms ?? 0} /> },
 ];
 

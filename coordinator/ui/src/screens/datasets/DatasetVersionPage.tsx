@@ -7,6 +7,7 @@ import { formatBytes, plural } from "../../format";
 import { links } from "../../router";
 import { LineageCard } from "../models/Lineage";
 import { RunLink, ShortHash, SLOW_POLL } from "../models/shared";
+import { InPlaceFiles } from "./DatasetDiff";
 import { DatasetAliases, describeVersion } from "./DatasetOverview";
 
 /** `selector` is a number, an alias or `latest`. */
@@ -43,7 +44,7 @@ function VersionDetails({ reference, version }: { reference: string; version: Da
       <LineageCard reference={`dataset://${reference}`} />
       {version.in_place && <Notice tone="idle">The data stays at <code>{version.in_place}</code>. The cluster stores only its manifest.</Notice>}
       <Card title="Contents" actions={!version.in_place && <CliCommand args={["datasets", "pull", reference, "--into", "DIR"]} />} flush>
-        <FileBrowser key={reference} source={`dataset:${reference}`} />
+        {version.in_place ? <InPlaceFiles reference={reference} /> : <FileBrowser key={reference} source={`dataset:${reference}`} />}
       </Card>
     </>
   );

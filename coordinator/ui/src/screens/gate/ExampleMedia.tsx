@@ -5,19 +5,19 @@ import { apiUrl } from "../../api";
 import { fileKind } from "../../artifacts/fileKind";
 import { IMAGE_BYTES_MAX } from "../../artifacts/FilePreview";
 import { formatBytes } from "../../format";
-import { filesOf, type ChangedExample, type ExampleFile, type FileColumn } from "./changes";
+import { cellsOf, filesOf, type ChangedExample, type ExampleFile, type FileColumn } from "./changes";
 
 /** Shows the baseline's file beside the candidate's, or one file if the models share it. */
 export function ExampleMedia({ example, column, baseline }: { example: ChangedExample; column: FileColumn; baseline: string }) {
   const [before, after] = filesOf(example, column.name);
-  if (!before && !after) return null;
-  const sides = column.isShared ? [{ label: "Both", file: after }] : [{ label: baseline, file: before }, { label: "Candidate", file: after }];
+  if (!before && !after) return <div class="example-text muted">{cellsOf(example, column.name)[1]}</div>;
+  const sides = column.isShared ? [{ label: column.name, file: after }] : [{ label: baseline, file: before }, { label: "Candidate", file: after }];
   return (
     <div class="example-media">
       {sides.map(({ label, file }, index) => (
         <figure key={index} title={file?.path}>
           {file ? <MediaFile key={file.source} file={file} label={`${label}: ${file.path}`} /> : <p>No file</p>}
-          <figcaption class="truncate">{label}</figcaption>
+          {!column.isShared && <figcaption class="truncate">{label}</figcaption>}
         </figure>
       ))}
     </div>
@@ -34,7 +34,7 @@ function MediaFile({ file: { path, source, bytes = 0, missing }, label }: { file
   const fail = () => setFailed(true);
   if (hasFailed) return <p>{download} could not be loaded</p>;
   if (fileKind(path) === "audio") return <audio controls preload="none" src={url} aria-label={label} onError={fail} />;
-  if (fileKind(path) !== "image") return <p>{download}</p>;
+  if (fileKind(path) !== "image") return <p>{download} has no preview</p>;
   if (bytes > IMAGE_BYTES_MAX) return <p>{download} is larger than {formatBytes(IMAGE_BYTES_MAX)}</p>;
   return <a href={url} target="_blank" rel="noopener"><img loading="lazy" decoding="async" src={url} alt={label} onError={fail} /></a>;
 }

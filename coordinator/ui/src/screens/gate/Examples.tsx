@@ -2,10 +2,10 @@
 
 import { useRef } from "preact/hooks";
 import { getJson, useQuery, type GateView } from "../../api";
-import { Card, CliCommand, DataTable, EmptyState, ErrorBox, Loading, Notice, Segmented, type Column } from "../../components";
+import { Card, CliCommand, DataTable, EmptyState, ErrorBox, Loading, Message, Notice, Segmented, type Column } from "../../components";
 import { formatCount, plural } from "../../format";
 import { setParams, useParam } from "../../router";
-import { cellsOf, exampleColumns, fileColumns, recordedDiff, type ChangedExample, type GateDiff } from "./changes";
+import { cellsOf, differsIn, exampleColumns, fileColumns, recordedDiff, type ChangedExample, type GateDiff } from "./changes";
 import { ExampleMedia } from "./ExampleMedia";
 import { formatDifference, formatScores, formatValue } from "./figures";
 import { byAnchor, checksByImportance, isAnchorTheChampion, withAnchorOf, type ChangeCounts, type DecisionRecord, type SliceChange } from "./record";
@@ -65,7 +65,7 @@ export function ChangedExamples({ gate, record }: { gate: GateView; record: Deci
         <CliCommand args={cli} />
       </div>
       {query.error && !diff && <ErrorBox error={query.error} onRetry={query.refresh} />}
-      {query.error && diff && <Notice>These are only the examples that the decision record keeps: {query.error.message}</Notice>}
+      {query.error && diff && <Notice>These are only the examples that the decision record keeps: <Message text={query.error.message} /></Notice>}
       {!query.error && !diff && <Loading />}
       {diff && <ExampleTable diff={diff} baseline={baseline} isOfSet={record.checks.some((it) => it.metric === diff.score && it.stat === "set")} />}
       {diff && diff.slices.length > 0 && <SliceTable diff={diff} baseline={baseline} isShare={diff.is_share ?? recordedDiff(record, diff.check)?.is_share ?? false} />}
@@ -105,11 +105,13 @@ function ExampleTable({ diff, baseline, isOfSet }: { diff: GateDiff; baseline: s
   const files = fileColumns(examples);
   const media = files.filter((it) => it.missing === undefined);
   const texts = exampleColumns(examples, diff.score).filter((name) => !media.some((it) => it.name === name));
-  const textColumns = texts.map((name) => ({
+  const textColumn = (name: string): Column<ChangedExample> => ({
     key: `column ${name}`,
     title: <div class="example-text">{name}</div>,
-    render: (it: ChangedExample) => <ChangedCell cells={cellsOf(it, name)} />,
-  }));
+    render: (it) => <ChangedCell cells={cellsOf(it, name)} />,
+  });
+  const same = texts.filter((name) => !differsIn(examples, name)).map(textColumn);
+  const changed = texts.filter((name) => differsIn(examples, name)).map(textColumn);
   const mediaColumns = media.map((column) => ({
     key: `file ${column.name}`,
     title: <div class="example-text">{column.name}</div>,
@@ -120,10 +122,12 @@ function ExampleTable({ diff, baseline, isOfSet }: { diff: GateDiff; baseline: s
     { key: "candidate", title: "Candidate", numeric: true, render: (it) => <b class={it.change === "worse" ? "bad" : "good"}>{scores(it)[1]}</b> },
   ];
   const columns: Column<ChangedExample>[] = [
-    { key: "id", title: "Example", render: (it) => <div class="example-text mono">{it.id}</div> },
-    // Files are wide, and would push the scores out of view.
-    ...(media.length > 0 ? [...scoreColumns, ...mediaColumns, ...textColumns] : [...textColumns, ...scoreColumns]),
+    { key: "id", title: "Example", render: (it) => <div class="example-text example-id mono">{it.id}</div> },
+    // Files are wide, and would push the prediction and the scores out of view.
+    ...(media.length > 0 ? [...changed, ...scoreColumns, ...mediaColumns, ...same] : [...same, ...changed, ...scoreColumns]),
   ];
+  // On a phone the cells are stacked, and each needs its title.
+  const labelled = columns.map((column) => ({ ...column, render: (it: ChangedExample) => <><div class="example-label">{column.title}</div>{column.render(it)}</> }));
   const title = (
     <>
       Examples
@@ -140,7 +144,7 @@ function ExampleTable({ diff, baseline, isOfSet }: { diff: GateDiff; baseline: s
       <CountsBar counts={diff.counts} />
       <DataTable
         label="Changed examples"
-        columns={columns}
+        columns={labelled}
         rows={shown}
         rowKey={(it) => examples.indexOf(it)}
         empty={<EmptyState title={total === 0 ? `No example got ${change}` : "These examples are no longer available"} />}
@@ -164,7 +168,7 @@ function SliceTable({ diff, baseline, isShare }: { diff: GateDiff; baseline: str
   const largest = Math.max(...slices.map(loss));
   const columns: Column<SliceChange>[] = [
     { key: "slice", title: "Slice", render: (it) => <div class="example-text"><span class="muted">{it.column} =</span> {it.value || "(empty)"}</div> },
-    { key: "examples", title: "Examples", numeric: true, render: (it) => formatCount(it.examples) },
+    { key: "examples", title: "Examples", numeric: true, class: "slice-size", render: (it) => formatCount(it.examples) },
     { key: "baseline", title: baseline, numeric: true, class: "muted", render: (it) => formatValue(it.baseline, isShare) },
     { key: "candidate", title: "Candidate", numeric: true, render: (it) => formatValue(it.candidate, isShare) },
     { key: "difference", title: "Difference", numeric: true, render: (it) => <b class="bad">{formatDifference(it.candidate - it.baseline, isShare)}</b> },
@@ -172,7 +176,7 @@ function SliceTable({ diff, baseline, isShare }: { diff: GateDiff; baseline: str
   ];
   const title = <>Slices that lost most<span class="muted check-measure">means of {diff.score}, not tested for significance</span></>;
   return (
-    <Card title={title} flush>
+    <Card title={title} flush class="lost-slices">
       <DataTable label="Slices that lost most" columns={columns} rows={slices} rowKey={(it) => slices.indexOf(it)} />
     </Card>
   );

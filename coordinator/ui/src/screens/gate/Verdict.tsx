@@ -2,8 +2,7 @@
 
 import type { ComponentChildren } from "preact";
 import { rpc, type GateView } from "../../api";
-import { ActionButton, Icon, toneOf, type Tone } from "../../components";
-import { Message } from "../run/Explanation";
+import { ActionButton, Icon, Message, toneOf, type Tone } from "../../components";
 import { describeOutcome } from "./outcome";
 import type { DecisionRecord } from "./record";
 
@@ -28,8 +27,8 @@ export function VerdictBanner({ gate, record, isOver, children }: VerdictProps) 
     <div class={`verdict tone-${tone}`}>
       <span class="verdict-icon"><Icon name={tone === "good" ? "check" : tone === "bad" ? "cross" : "alert"} size={18} /></span>
       <div class="verdict-text">
-        <p class="verdict-sentence">{gate.sentence || `The verdict is: ${gate.verdict.replace("_", " ")}.`}</p>
-        <p class="muted verdict-outcome">{describeOutcome(gate, isOver)}</p>
+        <p class="verdict-sentence"><Message text={gate.sentence || `The verdict is: ${gate.verdict.replace("_", " ")}.`} /></p>
+        <p class="muted verdict-outcome"><Message text={describeOutcome(gate, isOver)} /></p>
         {gate.experiment && <p class="warn small">Experiment: {gate.experiment}</p>}
         <Objections gate={gate} />
         {gate.override_command && <p class="muted small">An admin can release this run with <code>{gate.override_command}</code></p>}
@@ -62,10 +61,7 @@ export function DecisionButtons({ gate, candidate }: { gate: GateView; candidate
       <ActionButton label="Approve" title={`Approve ${candidate}?`} kind="primary" {...action(true)}>
         {gate.experiment && <p class="warn">Experiment: {gate.experiment}</p>}
         <Objections gate={gate} />
-        {gate.no_promote
-          ? `The run continues, but the candidate is not promoted: ${gate.no_promote}.`
-          : "The gate makes its promotion, and the stages after it run, including any deployment."}{" "}
-        Your name and reason are recorded.
+        <Message text={gate.approval_effect} /> Your name and reason are recorded.
       </ActionButton>
     </>
   );

@@ -66,12 +66,25 @@ export function cellsOf({ baseline, candidate }: ChangedExample, column: string)
   return [entryOf(baseline.columns, column) ?? (isExampleData(column) ? after : ""), after];
 }
 
-/** Lists the examples' columns other than the score, the group and the hash. The example's own data comes first, and what differs last. */
+/** Returns whether the models differ in a column, as they do in the prediction. */
+export function differsIn(examples: ChangedExample[], column: string): boolean {
+  return examples.some((it) => new Set(cellsOf(it, column)).size > 1);
+}
+
+/** Returns whether a cell only names the file that the example's ID names. */
+function repeatsId(example: ChangedExample, column: string): boolean {
+  const fileName = (path: string) => path.slice(path.lastIndexOf("/") + 1);
+  const stem = (path: string) => fileName(path).replace(/\.[a-z]\w*$/i, "");
+  return cellsOf(example, column).every((text) => stem(text) !== fileName(text) && stem(text) === stem(example.id));
+}
+
+/** Lists the examples' columns other than the score, the group, the hash and the ID. The example's own data comes first, and what differs last. */
 export function exampleColumns(examples: ChangedExample[], score: string): string[] {
   const names = new Set(examples.flatMap((it) => [...Object.keys(it.baseline.columns), ...Object.keys(it.candidate.columns)]));
   const isData = (name: string) => Number(isExampleData(name));
-  const differs = (name: string) => Number(examples.some((it) => new Set(cellsOf(it, name)).size > 1));
-  return [...names].filter((name) => ![score, "jackknife_group", "target_hash"].includes(name)).sort((a, b) => differs(a) - differs(b) || isData(b) - isData(a));
+  const differs = (name: string) => Number(differsIn(examples, name));
+  const isShown = (name: string) => ![score, "jackknife_group", "target_hash"].includes(name) && (differs(name) > 0 || !examples.every((it) => repeatsId(it, name)));
+  return [...names].filter(isShown).sort((a, b) => differs(a) - differs(b) || isData(b) - isData(a));
 }
 
 /** Returns the baseline's and the candidate's file in a column. */

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { aliasMoves, gateScores } from "../models/scores";
+import { aliasMoves } from "../models/aliasMoves";
 import type { Event, GateView } from "../../api/types";
 import { intervalAxis } from "./axis";
 import { exampleColumns, fileColumns, recordedDiff } from "./changes";
@@ -86,11 +86,6 @@ test("the record's own examples stand in for expired results", () => {
   assert.deepEqual(exampleColumns(diff?.items ?? [], "correct"), ["question", "__proto__"]);
 });
 
-test("a version's score is its value on the whole set", () => {
-  const checks = [check([{ candidate: 0.95 }, { kind: "min", champion: null, candidate: 0.9 }]), check([{ candidate: 0.7 }]), check([{ slice: "a" }], LATENCY)];
-  assert.deepEqual([...gateScores(record(checks)).values], [["accuracy", { value: 0.9, isShare: true }]]);
-});
-
 test("an alias's moves end at its present version", () => {
   const moved = (subject: string, at_ms: number, version: string) => ({ kind: "alias.moved", subject, at_ms, attributes: { version } }) as unknown as Event;
   const events = [moved("m@best", 1, "1"), moved("m@best.eu", 2, "9"), moved("m@best", 3, ""), moved("m@best", 5, "2")];
@@ -160,4 +155,11 @@ test("an example's data that released results lack is no difference, and comes f
   const examples = [{ id: "1", change: "worse" as const, baseline: { score: 1, columns: { answer: "a", cut: "x" } }, candidate }];
   assert.deepEqual(exampleColumns(examples, "correct"), ["example.text", "cut", "answer"]);
   assert.equal(fileColumns(examples)[0]?.isShared, true);
+});
+
+test("a column that only repeats the example's file name is left out", () => {
+  const side = (guess: string) => ({ score: 0, columns: { source: "data/test/cats/7.png", label: "7", guess } });
+  for (const id of ["7", "cats/7.png"]) {
+    assert.deepEqual(exampleColumns([{ id, change: "worse", baseline: side("cat"), candidate: side("dog") }], "correct"), ["label", "guess"]);
+  }
 });

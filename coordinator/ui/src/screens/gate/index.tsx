@@ -3,10 +3,9 @@
 import type { ComponentChildren } from "preact";
 import { useMemo } from "preact/hooks";
 import { useRpc, type GateView, type Run } from "../../api";
-import { Card, EmptyState, Loaded, Notice, Page, StateBadge, Stats } from "../../components";
+import { Card, EmptyState, Loaded, Message, Notice, Page, StateBadge, Stats } from "../../components";
 import { formatCount, plural } from "../../format";
 import { links, runOf, useParam } from "../../router";
-import { Message } from "../run/Explanation";
 import { ChampionScores } from "./Champion";
 import { recordedDiff } from "./changes";
 import { CheckCard, ConditionRemarks } from "./Checks";
@@ -44,7 +43,7 @@ function GateDetails({ gate, run, state }: { gate: GateView; run: Run | undefine
     return (
       <Card>
         <EmptyState title={isTaskOver(state) ? "This gate ended without a verdict" : "No verdict yet"} cli={["why", gate.task]}>
-          {gate.reason || "The gate decides when the evaluations of the candidate and the champion have finished."}
+          <Message text={gate.reason || "The gate decides when the evaluations of the candidate and the champion have finished."} />
         </EmptyState>
       </Card>
     );
@@ -55,7 +54,7 @@ function GateDetails({ gate, run, state }: { gate: GateView; run: Run | undefine
       {record ? <GateEvidence gate={gate} record={record} run={run} /> : (
         <Card>
           <EmptyState title="The decision record cannot be read" cli={["gate", "show", gate.task]}>
-            It is no longer stored, or a newer release wrote it. {gate.reason}
+            It is no longer stored, or a newer release wrote it. <Message text={gate.reason} />
           </EmptyState>
         </Card>
       )}

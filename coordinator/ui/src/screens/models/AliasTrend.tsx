@@ -1,17 +1,16 @@
 // How the metrics of an alias's version have changed as the alias moved.
 
-import { useQuery, type Alias, type Model } from "../../api";
+import { useQuery, useRpc, type Alias, type Model, type ModelVersion } from "../../api";
 import { Card, LineChart, Loaded, Segmented } from "../../components";
-import { useParam } from "../../router";
-import { formatDifference, formatExact, formatValue } from "../gate/figures";
-import { loadScores } from "./loadScores";
-import { aliasMoves, type AliasMove, type GateScores } from "./scores";
-import { loadEvents } from "./shared";
+import { links, useParam } from "../../router";
+import { formatExact, formatValue } from "../gate/figures";
+import { aliasMoves, type AliasMove } from "./aliasMoves";
+import { loadEvents, SLOW_POLL } from "./shared";
 
 const MOVES_SHOWN = 30;
 const CHARTS_SHOWN = 6;
 
-type ScoredMove = AliasMove & { scores: GateScores | undefined };
+type ScoredMove = AliasMove & { target: ModelVersion | undefined };
 
 /** Returns the alias that the URL selects, or else the one that a gate protects. */
 export function useChosenAlias({ aliases }: Model): Alias | undefined {
@@ -21,39 +20,40 @@ export function useChosenAlias({ aliases }: Model): Alias | undefined {
 
 export function AliasTrend({ model, alias }: { model: Model; alias: Alias }) {
   const [, setAlias] = useParam("alias");
-  const load = async (signal: AbortSignal): Promise<ScoredMove[]> => {
-    const moves = aliasMoves(model.name, alias, await loadEvents(`${model.name}@${alias.name}`, signal)).slice(-MOVES_SHOWN);
-    const scores = await loadScores(model.name, moves.flatMap((move) => move.version ?? []), signal);
-    return moves.map((move) => ({ ...move, scores: scores.get(move.version ?? 0) }));
-  };
-  const query = useQuery(["alias-trend", model.name, alias.name, alias.revision], load, { intervalMs: 0 });
+  const events = useQuery(["alias-trend", model.name, alias.name, alias.revision], (signal) => loadEvents(`${model.name}@${alias.name}`, signal), { intervalMs: 0 });
+  // `model` may hold a page of older versions.
+  const versions = useRpc("Models/GetModel", { name: model.name, before: 0 }, SLOW_POLL).data?.versions ?? model.versions;
+  const score = (move: AliasMove): ScoredMove => ({ ...move, target: versions.find((it) => it.version === move.version) });
   const choice = model.aliases.length > 1 && (
     <Segmented label="Alias" options={model.aliases.map((it) => [it.name, it.name])} value={alias.name} onChange={setAlias} />
   );
   return (
     <Card title={`@${alias.name} over time`} actions={choice} class="trend">
-      <Loaded query={query}>{(moves) => <TrendCharts moves={moves} />}</Loaded>
+      <Loaded query={events}>{(items) => <TrendCharts moves={aliasMoves(model.name, alias, items).slice(-MOVES_SHOWN).map(score)} />}</Loaded>
     </Card>
   );
 }
 
 function TrendCharts({ moves }: { moves: ScoredMove[] }) {
-  const names = [...new Set(moves.toReversed().flatMap((move) => [...(move.scores?.values.keys() ?? [])]))];
+  const names = [...new Set(moves.toReversed().flatMap((move) => move.target?.metrics.map((it) => it.check) ?? []))];
   if (names.length === 0) return <p class="muted">Metrics appear here once a gate has measured a version of this alias on a whole evaluation set.</p>;
-  const sets = new Set(moves.flatMap((move) => move.scores?.setDigest ?? []));
+  const gate = moves.at(-1)?.target?.metrics_gate;
   return (
     <div class="stack">
       <div class="trend-charts">{names.slice(0, CHARTS_SHOWN).map((name) => <TrendChart key={name} name={name} moves={moves} />)}</div>
-      {sets.size > 1 && <p class="warn small">These versions were measured on {sets.size} different evaluation sets, so not all of their values are comparable.</p>}
+      <p class="muted small">
+        {names.length > CHARTS_SHOWN && `The first ${CHARTS_SHOWN} of ${names.length} checks. `}
+        Each version's score is from its own gate, on the test set of that time.
+        {gate && <> <a href={links.gate(gate)}>{gate}</a> has the evidence for the current one.</>}
+      </p>
     </div>
   );
 }
 
 function TrendChart({ name, moves }: { name: string; moves: ScoredMove[] }) {
-  const scores = moves.map((move) => move.scores?.values.get(name));
-  const isShare = scores.every((score) => score?.isShare ?? true);
-  const [current, previous] = scores.toReversed();
-  const isComparable = moves.at(-1)?.scores?.setDigest === moves.at(-2)?.scores?.setDigest;
+  const scores = moves.map((move) => move.target?.metrics.find((it) => it.check === name));
+  const isShare = scores.every((score) => score?.is_share ?? true);
+  const current = scores.at(-1);
   const [x, y] = [moves.map((move) => move.atMs), scores.map((score) => score?.value ?? NaN)];
   // Leave space for the last version's label, and for the labels above the best value.
   const [start, end] = [Math.min(...x), Math.max(...x)];
@@ -62,12 +62,7 @@ function TrendChart({ name, moves }: { name: string; moves: ScoredMove[] }) {
     <figure>
       <figcaption>
         <span class="muted truncate" title={name}>{name}</span>
-        <span>
-          <b class="trend-value">{current ? formatValue(current.value, isShare) : "not measured"}</b>
-          {current && previous && isComparable && (
-            <span class="muted small"> {formatDifference(current.value - previous.value, isShare)} against version {moves.at(-2)?.version}</span>
-          )}
-        </span>
+        <b class="trend-value">{current ? formatValue(current.value, isShare) : "not measured"}</b>
       </figcaption>
       {moves.length > 1 && (
         <LineChart

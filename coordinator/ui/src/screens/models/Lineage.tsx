@@ -1,11 +1,13 @@
+import type { ComponentChildren } from "preact";
 import { useRpc, type LineageGraph, type LineageNode } from "../../api";
-import { Card, CliCommand, DirectedGraph, Loaded, type GraphNode } from "../../components";
-import { plural } from "../../format";
+import { Age, Card, CliCommand, DirectedGraph, Facts, Loaded, type GraphNode } from "../../components";
+import { formatCount, plural } from "../../format";
 import { links } from "../../router";
-import { SLOW_POLL } from "./shared";
+import { RunLink, SLOW_POLL } from "./shared";
 
 /** How many of the nearest nodes are drawn in each direction. */
 const NODES_SHOWN = 30;
+const ITEMS_LISTED = 10;
 
 /** Shows what a version was made from and what was made from it. `reference` is such as `model://ranker@7`. */
 export function LineageCard({ reference, title = "Lineage" }: { reference: string; title?: string }) {
@@ -17,7 +19,8 @@ export function LineageCard({ reference, title = "Lineage" }: { reference: strin
   );
 }
 
-function Lineage({ graph: { subject, upstream, downstream, truncated, unrecorded_versions } }: { graph: LineageGraph }) {
+function Lineage({ graph }: { graph: LineageGraph }) {
+  const { subject, upstream, downstream, judged, judged_on, read_by, truncated, unrecorded_versions, unrecorded_judgements } = graph;
   const shown = [...upstream.slice(0, NODES_SHOWN), ...(subject ? [subject] : []), ...downstream.slice(0, NODES_SHOWN)];
   const ids = new Set(shown.map((node) => node.id));
   const nodes = shown.map((node) => ({ ...graphNode(node), parents: node.made_from.filter((id) => ids.has(id)), selected: node === subject }));
@@ -26,14 +29,39 @@ function Lineage({ graph: { subject, upstream, downstream, truncated, unrecorded
     omitted > 0 && `${truncated ? "Over " : ""}${plural(omitted, "more distant version")} not drawn; the command lists them.`,
     subject?.unrecorded && "This version was registered before inputs were recorded.",
     unrecorded_versions > 0 && `${plural(unrecorded_versions, "model version")} without recorded inputs may also have used it.`,
-    shown.length === 1 && !subject?.unrecorded && "It has no registered inputs, and nothing has been made from it yet.",
+    unrecorded_judgements > 0 && `The test data of ${plural(unrecorded_judgements, "model version")} was not recorded.`,
+    subject?.kind === "dataset" && "Archived runs that read it are not listed.",
   ].filter(Boolean);
+  const readers = read_by.map(({ run, stages, created_ms }) => <><RunLink run={run} /> <span class="muted">{stages.join(", ")} · <Age ms={created_ms} /></span></>);
   return (
     <div class="stack">
       <DirectedGraph label="Lineage" nodes={nodes} />
+      <Facts
+        items={[
+          ["Judged on", listOf("judged-on", judged_on.map(nodeLink), judged_on.length)],
+          ["Used to judge", listOf("judged", judged.toReversed().map(nodeLink), judged.length)],
+          ["Read by", listOf("read-by", readers, graph.read_by_total)],
+        ]}
+      />
       {notes.length > 0 && <p class="muted small">{notes.join(" ")}</p>}
     </div>
   );
+}
+
+/** Lists the first of `total` items. Returns nothing for none, so that `Facts` leaves its row out. */
+function listOf(name: string, items: ComponentChildren[], total: number): ComponentChildren {
+  const shown = items.slice(0, ITEMS_LISTED);
+  return total > 0 && (
+    <div class={`lineage-${name}`}>
+      {shown.map((item, index) => <div key={index}>{item}</div>)}
+      {total > shown.length && <div class="muted">and {formatCount(total - shown.length)} more; the command lists them</div>}
+    </div>
+  );
+}
+
+function nodeLink(node: LineageNode): ComponentChildren {
+  const { title, href, detail } = graphNode(node);
+  return <>{href ? <a href={href}>{title}</a> : title} <span class="muted">{detail}</span></>;
 }
 
 function graphNode({ id, kind, name, version, aliases, state, pin, run }: LineageNode): Omit<GraphNode, "parents"> {

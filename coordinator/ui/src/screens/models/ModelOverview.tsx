@@ -1,16 +1,15 @@
 // One model: its aliases, their metrics over time, and its versions.
 
-import { useQuery, useRpc, type Model, type ModelVersion } from "../../api";
-import { Age, Card, DataTable, EmptyState, ErrorBox, Loaded, Page, StateBadge, type Column } from "../../components";
+import { useRpc, type Model, type ModelVersion } from "../../api";
+import { Age, Card, DataTable, EmptyState, Findings, Loaded, Page, StateBadge, type Column } from "../../components";
 import { formatBytes } from "../../format";
 import { links } from "../../router";
 import { Pins } from "../deployments/Pins";
 import { formatValue } from "../gate/figures";
 import { AliasTrend, useChosenAlias } from "./AliasTrend";
 import { LineageCard } from "./Lineage";
-import { loadScores } from "./loadScores";
 import { Releases } from "./Releases";
-import { AliasChip, latestVersion, OutdatedChip, RunLink, ShortHash, SLOW_POLL, SubjectHistory, useVersionsBefore, versionPage, VersionPager } from "./shared";
+import { AliasChip, latestVersion, OutdatedChip, RunLink, ShortHash, SLOW_POLL, SubjectHistory, useVersionsBefore, VersionName, versionPage, VersionPager } from "./shared";
 
 const SCORE_COLUMNS_MAX = 3;
 
@@ -32,6 +31,7 @@ function ModelDetails({ model }: { model: Model }) {
   const traced = alias?.version ?? latestVersion(model)?.version;
   return (
     <>
+      <Findings findings={model.findings} />
       <Pins pins={model.pins} />
       {alias && <AliasTrend model={model} alias={alias} />}
       <VersionTable model={model} />
@@ -49,22 +49,20 @@ export function VersionAliases({ model, version }: { model: Model; version: numb
 
 function VersionTable({ model }: { model: Model }) {
   const versions = versionPage(model);
-  const gated = versions.filter((it) => it.gate_record).map((it) => it.version);
-  const scores = useQuery(["scores", model.name, gated], (signal) => loadScores(model.name, gated, signal), { intervalMs: 0, keepPrevious: true });
-  const names = [...new Set([...(scores.data?.values() ?? [])].flatMap((it) => [...it.values.keys()]))].slice(0, SCORE_COLUMNS_MAX);
+  const names = [...new Set(versions.flatMap(({ metrics }) => metrics.map((it) => it.check)))].slice(0, SCORE_COLUMNS_MAX);
   const scoreColumn = (name: string): Column<ModelVersion> => ({
     key: `score ${name}`,
-    title: <span class="truncate score-title" title={`${name}, as measured by the version's gate`}>{name}</span>,
+    title: <span class="truncate score-title" title={`${name}, in the version's live or last release`}>{name}</span>,
     numeric: true,
-    render: ({ version }) => {
-      const score = scores.data?.get(version)?.values.get(name);
-      return score ? formatValue(score.value, score.isShare) : <span class="muted">–</span>;
+    render: ({ metrics }) => {
+      const score = metrics.find((it) => it.check === name);
+      return score ? formatValue(score.value, score.is_share) : <span class="muted">–</span>;
     },
   });
   const columns: Column<ModelVersion>[] = [
-    { key: "version", title: "Version", render: ({ version }) => <a href={links.model(model.name, { version })}><b>{model.name}@{version}</b></a> },
+    { key: "version", title: "Version", render: ({ version }) => <a href={links.model(model.name, { version })}><VersionName name={model.name} version={version} /></a> },
     { key: "aliases", title: "Aliases", render: ({ version }) => <VersionAliases model={model} version={version} /> },
-    { key: "status", title: "Status", render: (it) => <VersionStatus status={it.status} /> },
+    { key: "status", title: "Status", render: (it) => <StateBadge state={it.standing} /> },
     ...names.map(scoreColumn),
     { key: "description", title: "Description", wide: true, render: (it) => <span class="clamped">{it.description || <span class="muted">{it.source}</span>}</span> },
     { key: "run", title: "Run", render: (it) => <RunLink run={it.run} /> },
@@ -74,13 +72,8 @@ function VersionTable({ model }: { model: Model }) {
   ];
   return (
     <Card title="Versions" flush>
-      {scores.error && <div class="card-body"><ErrorBox error={scores.error} onRetry={scores.refresh} /></div>}
       <DataTable label="Versions" columns={columns} rows={versions} rowKey={(it) => it.version} empty={<EmptyState title="No versions here" />} />
       <VersionPager list={model} />
     </Card>
   );
-}
-
-export function VersionStatus({ status }: { status: string }) {
-  return status === "rolled_back" ? <StateBadge state={status} /> : <span class={`state version-status tone-${status === "served" ? "good" : "idle"}`}>{status}</span>;
 }

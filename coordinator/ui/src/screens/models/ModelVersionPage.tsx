@@ -2,13 +2,13 @@
 
 import { useRpc, type ModelVersion } from "../../api";
 import { FileBrowser } from "../../artifacts/FileBrowser";
-import { Age, Card, CliCommand, Facts, Loaded, Page } from "../../components";
+import { Age, Card, CliCommand, Facts, Findings, Loaded, Message, Page, StateBadge } from "../../components";
 import { formatBytes, plural } from "../../format";
 import { links } from "../../router";
 import { CheckSummaries } from "../gate/GateSummary";
 import { parseRecord } from "../gate/record";
 import { LineageCard } from "./Lineage";
-import { VersionAliases, VersionStatus } from "./ModelOverview";
+import { VersionAliases } from "./ModelOverview";
 import { HistoryCard, pairChips, RunLink, ShortHash, SLOW_POLL } from "./shared";
 
 /** `selector` is a number or an alias. */
@@ -19,9 +19,10 @@ export function ModelVersionPage({ name, selector }: { name: string; selector: s
     <Page
       title={`Version ${version?.version ?? selector}`}
       crumbs={[{ label: "Models", href: links.model() }, { label: name, href: links.model(name) }]}
-      badge={query.data && version && <><VersionStatus status={version.status} /><VersionAliases model={query.data} version={version.version} /></>}
+      badge={query.data && version && <><StateBadge state={version.standing} /><VersionAliases model={query.data} version={version.version} /></>}
       cli={["why", `${name}@${selector}`]}
     >
+      <Findings findings={query.data?.findings ?? []} />
       <Loaded query={query}>{() => version && <VersionDetails name={name} version={version} />}</Loaded>
     </Page>
   );
@@ -52,7 +53,7 @@ function VersionDetails({ name, version }: { name: string; version: ModelVersion
         </Card>
         {record && origin.data && (
           <Card title="Gate" actions={<a href={links.gate(origin.data.gate_task)}>{origin.data.gate_task}</a>} flush>
-            <p class="version-verdict">{origin.data.gate_sentence}{origin.data.approver && ` Approved by ${origin.data.approver}.`}</p>
+            <p class="version-verdict"><Message text={origin.data.gate_sentence} />{origin.data.approver && ` Approved by ${origin.data.approver}.`}</p>
             <CheckSummaries record={record} />
           </Card>
         )}

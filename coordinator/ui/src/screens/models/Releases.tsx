@@ -1,11 +1,10 @@
 // The release history of a model or a deployment.
 
 import { useRpc, type Release } from "../../api";
-import { Age, Card, CliCommand, DataTable, EmptyState, Loaded, StateBadge, type Column } from "../../components";
+import { Age, Card, CliCommand, DataTable, EmptyState, Loaded, Message, StateBadge, type Column } from "../../components";
 import { formatCount } from "../../format";
 import { links, useParam } from "../../router";
 import { formatValue } from "../gate/figures";
-import { Message } from "../run/Explanation";
 import { RunLink, ShortHash, SLOW_POLL } from "./shared";
 
 const RELEASES_SHOWN = 10;
@@ -40,12 +39,13 @@ function metricColumn(check: string): Column<Release> {
   return { key: `check ${check}`, title: check, numeric: true, class: "release-metric", render };
 }
 
-function Reason({ release: { detail, experiment, overridden } }: { release: Release }) {
+function Reason({ release: { detail, decisions, experiment, overridden } }: { release: Release }) {
   return (
     <>
       {experiment && <div class="warn">Experiment: {experiment}</div>}
       {overridden && <div>Overridden by {overridden.principal}: “{overridden.reason}”</div>}
       <Message text={detail} />
+      {decisions.map((text) => <div key={text} class="release-decision">{text}</div>)}
     </>
   );
 }

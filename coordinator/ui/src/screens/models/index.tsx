@@ -1,10 +1,10 @@
 // The model registry.
 
 import { useRpc, type Model } from "../../api";
-import { Age, Card, DataTable, EmptyState, Loaded, Page, SearchInput, type Column } from "../../components";
+import { Age, Card, DataTable, EmptyState, Loaded, Page, SearchInput, StateBadge, type Column } from "../../components";
 import { formatCount } from "../../format";
 import { links, useParam } from "../../router";
-import { ModelOverview, VersionStatus } from "./ModelOverview";
+import { ModelOverview } from "./ModelOverview";
 import { ModelVersionPage } from "./ModelVersionPage";
 import { AliasChip, latestVersion, RunLink, SLOW_POLL, useVersionSelector } from "./shared";
 
@@ -23,7 +23,7 @@ const COLUMNS: Column<Model>[] = [
   },
   { key: "description", title: "Description", wide: true, render: (it) => <span class="clamped">{latestVersion(it)?.description}</span> },
   { key: "versions", title: "Versions", numeric: true, sort: (it) => it.versions_total, render: (it) => formatCount(it.versions_total) },
-  { key: "status", title: "Latest version", render: (it) => <VersionStatus status={latestVersion(it)?.status ?? "unknown"} /> },
+  { key: "status", title: "Latest version", render: (it) => <StateBadge state={latestVersion(it)?.standing ?? "unknown"} /> },
   { key: "run", title: "Run", render: (it) => <RunLink run={latestVersion(it)?.run ?? ""} /> },
   { key: "age", title: "Registered", class: "muted", sort: (it) => latestVersion(it)?.created_ms, render: (it) => <Age ms={latestVersion(it)?.created_ms ?? 0} /> },
 ];

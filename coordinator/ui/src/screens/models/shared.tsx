@@ -42,6 +42,11 @@ export function latestVersion(model: Model): ModelVersion | undefined {
   return model.versions.findLast((it) => !it.outdated);
 }
 
+/** Shows `NAME@VERSION`. A long name is cut, so that the columns after it stay in view. */
+export function VersionName({ name, version }: { name: string; version: number }) {
+  return <b class="version-name" title={name}><span>{name}</span>@{version}</b>;
+}
+
 /** Shows the start of a digest or commit. */
 export function ShortHash({ hash, copy = false }: { hash: string; copy?: boolean }) {
   if (!hash) return null;
