@@ -34,6 +34,10 @@ pub(super) fn summarize_stage(stage: &v1::Stage, now_ms: u64) -> String {
             (escape_controls(&first.label), if failed_count > 1 { ", …" } else { "" });
         summary
             .push_str(&format!(" in {failed_count} of {} shards (`{first}`{more})", tasks.len()));
+    } else if tasks.len() > 1 && stage.task_counts.iter().any(is_unsuccessful) {
+        let counts = stage.task_counts.iter().map(|it| format!("{} {}", it.tasks, it.state));
+        summary
+            .push_str(&format!(" ({})", escape_controls(&counts.collect::<Vec<_>>().join(", "))));
     } else if tasks.len() > 1 {
         let finished_count = tasks.iter().filter(|task| task.ended_ms > 0).count();
         summary.push_str(&format!(" {finished_count}/{}", tasks.len()));
@@ -94,6 +98,10 @@ pub(super) fn summarize_stage(stage: &v1::Stage, now_ms: u64) -> String {
         summary.push_str(&format!(": {}", escape_controls(reason)));
     }
     summary
+}
+
+fn is_unsuccessful(counted: &v1::TaskCount) -> bool {
+    TaskStatus::parse(&counted.state).is_some_and(|it| it.is_final() && it != TaskStatus::Succeeded)
 }
 
 /// Returns a worker that reports a step of its preparation: the one with most left to fetch, or else
@@ -396,5 +404,17 @@ mod tests {
             summarize_stage(&stage("running", vec![done, running]), 0),
             "running 1/2 on gpu-01"
         );
+    }
+
+    #[test]
+    fn cancelled_tasks_do_not_count_as_done() {
+        let counted = |state: &str, tasks| v1::TaskCount { state: state.into(), tasks };
+        let stage = v1::Stage {
+            state: "failed".into(),
+            tasks: vec![v1::Task { ended_ms: 1, ..Default::default() }; 30],
+            task_counts: vec![counted("failed", 1), counted("cancelled", 29)],
+            ..Default::default()
+        };
+        assert_eq!(summarize_stage(&stage, 0), "failed (1 failed, 29 cancelled)");
     }
 }

@@ -102,10 +102,32 @@ pub(crate) fn archived_run_summary(run: &Run, tasks: &[Arc<Task>]) -> v1::Run {
         tasks.iter().find(|task| task.stage.as_ref() == Some(stage)).map(Arc::as_ref)
     };
 
-    // Only the outcome and the gate need a task: a finished run's cost is recorded in its stages.
+    // Only these fields need tasks: a finished run's cost is recorded in its stages.
     let summary = run_summary(&State::default(), run);
     let gate = gate_result(run, first_task);
-    v1::Run { outcome: run_outcome(run, first_task).to_owned(), gate, ..summary }
+    let earlier_ms = time_before_retry_ms(run, tasks.iter());
+    v1::Run { outcome: run_outcome(run, first_task).to_owned(), gate, earlier_ms, ..summary }
+}
+
+/// Returns for how long any attempt ran before the last retry. The pause until a retry does not count.
+fn time_before_retry_ms<'a>(run: &Run, tasks: impl Iterator<Item = &'a Arc<Task>>) -> u64 {
+    if run.retries == 0 {
+        return 0;
+    }
+
+    let mut periods: Vec<(u64, u64)> = tasks
+        .flat_map(|task| task.attempts.iter())
+        .filter(|attempt| run.started_at.is_none_or(|retried_at| attempt.placed_at < retried_at))
+        .filter_map(|attempt| Some((attempt.placed_at.0, attempt.ended_at?.0)))
+        .collect();
+    periods.sort_unstable();
+
+    let (mut total_ms, mut counted_to_ms) = (0_u64, 0_u64);
+    for (from_ms, to_ms) in periods {
+        total_ms += to_ms.saturating_sub(from_ms.max(counted_to_ms));
+        counted_to_ms = counted_to_ms.max(to_ms);
+    }
+    total_ms
 }
 
 /// Adds the current title, the tags and the label of the reason to the stored summary of an archived run.
@@ -176,6 +198,8 @@ pub fn run_base(state: &State, run: &Run) -> v1::Run {
         created_ms: run.created_at.0,
         started_ms: run.started_at.map_or(0, |at| at.0),
         ended_ms: run.ended_at.map_or(0, |at| at.0),
+        earlier_ms: time_before_retry_ms(run, state.tasks_of(run)),
+        task_groups: Vec::new(),
         still_serving: Vec::new(),
         alias_warnings: run
             .alias_moves
@@ -270,6 +294,7 @@ pub fn stage_base(
         sweep: None,
         approval: approval_view(run, name),
         has_shards: false,
+        task_counts: Vec::new(),
         reason_kind: String::new(),
     })
 }
@@ -367,7 +392,7 @@ pub fn describe_idle_devices(attempt: &Attempt) -> Option<String> {
 mod tests {
     use runyard_state::entity::GateOutcome;
     use runyard_test_state::StateFixture;
-    use runyard_types::Digest;
+    use runyard_types::{Cause, Digest, Outcome};
 
     use super::*;
 
@@ -385,6 +410,39 @@ mod tests {
         assert_eq!(shown.stages[0].state, "running");
         assert_eq!(shown.stages[0].reason, "2 tasks queued");
         assert_eq!(shown.reason, "a: 2 tasks queued");
+    }
+
+    #[test]
+    fn duration_of_a_retried_run_has_its_earlier_work_and_not_the_pause() {
+        let mut env = StateFixture::new();
+        env.wall_step_ms = 1;
+        env.node("n1", &[]);
+        env.submit("version: 3\nname: t\nstages: { a: { run: x }, b: { run: x } }\n");
+        let work = |env: &mut StateFixture, ms: u64, outcome: Outcome| {
+            let attempts = ["t-1/a", "t-1/b"].map(|key| {
+                env.queue(key, Vec::new());
+                env.place(key, &["n1"])
+            });
+            env.wall_offset_ms += ms;
+            for attempt in attempts {
+                env.finish(attempt, outcome.clone(), 0, Default::default());
+            }
+        };
+        work(&mut env, 33_000, Outcome::Ended { cause: Cause::Failure, reason: "x".into() });
+        env.wall_offset_ms += 600_000;
+        env.ok(runyard_state::Command::RetryRun(runyard_state::RetryRun {
+            project: ProjectName::default_project(),
+            run: "t-1".parse().expect("a name"),
+            stage: None,
+            principal: "ada".into(),
+        }));
+        work(&mut env, 1_000, Outcome::Succeeded);
+
+        let run = env.state.runs.values().next().expect("a run");
+        let tasks: Vec<_> = env.state.tasks_of(run).cloned().collect();
+        for shown in [run_summary(&env.state, run), archived_run_summary(run, &tasks)] {
+            assert_eq!((shown.ended_ms - shown.duration_start_ms()) / 1_000, 34);
+        }
     }
 
     #[test]

@@ -7,6 +7,15 @@ use runyard_types::states::{AlarmKind, DeploymentHealth, RevisionState, RunOutco
 use crate::v1;
 
 impl v1::Run {
+    /// Returns the time from which the run's duration counts, which includes the work before a retry.
+    /// Returns 0 if it has no duration.
+    pub fn duration_start_ms(&self) -> u64 {
+        // A retry may end without starting a task.
+        let has_only_earlier = self.started_ms == 0 && self.earlier_ms > 0;
+        let start_ms = if has_only_earlier { self.ended_ms } else { self.started_ms };
+        start_ms.saturating_sub(self.earlier_ms)
+    }
+
     /// Returns the value of `reason_label`. The stored reason of a rejected run reads like a crash.
     pub fn describe_rejection(&self) -> Option<String> {
         if self.outcome != RunOutcome::Rejected {

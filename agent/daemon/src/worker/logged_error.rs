@@ -1,5 +1,5 @@
-//! Reports the error at the end of a distributed worker's log, from which the leader tells the rank
-//! that failed first from those that only lost their connection to it.
+//! Reports the error at the end of a worker's log. It tells apart failures with the same exit code,
+//! and the rank that failed first from those that only lost their connection to it.
 //!
 //! Here a *peer* is another rank of the same attempt.
 
@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use runyard_proto::agent::{LoggedError, WorkerReport, WorkerSpec};
 use runyard_runtime::spool::{OutputStream, RecordBody, SpoolRecord};
-use runyard_text::Sanitiser;
+use runyard_text::{SERVER_PREFIX, Sanitiser};
 use runyard_transport::task::blocking;
 
 use self::parse::LogLine;
@@ -29,8 +29,20 @@ const LOST_PEER_DELAY: Duration = Duration::from_secs(5);
 const CRASH_SIGNALS: [i32; 3] = [7, 9, 11];
 
 /// Returns whether the stage may have more than one rank.
-pub(super) fn is_distributed(spec: &WorkerSpec) -> bool {
-    spec.serve.is_none() && (spec.nnodes > 1 || ranks::process_count(spec) > 1)
+fn is_distributed(spec: &WorkerSpec) -> bool {
+    spec.nnodes > 1 || ranks::process_count(spec) > 1
+}
+
+/// Returns whether [`add_logged_error`] searches the log of a worker that did not succeed.
+pub(super) fn is_possible(
+    spec: &WorkerSpec,
+    was_stop_requested: bool,
+    report: &WorkerReport,
+) -> bool {
+    // An OOM kill explains the failure better than anything in the log.
+    spec.serve.is_none()
+        && report.exit.as_ref().is_some_and(|exit| !exit.oom)
+        && (is_distributed(spec) || !was_stop_requested)
 }
 
 /// Adds the logged error to the report of a worker that did not succeed.
@@ -40,21 +52,35 @@ pub(super) async fn add_logged_error(
     was_stop_requested: bool,
     report: &mut WorkerReport,
 ) {
-    // An OOM kill explains the failure better than anything in the log.
-    let exit = report.exit.as_ref().filter(|exit| !exit.oom && is_distributed(&worker.spec()));
-    let Some(exit) = exit else { return };
+    if !is_possible(&worker.spec(), was_stop_requested, report) {
+        return;
+    }
+    let Some(exit) = &report.exit else { return };
 
     let ended_ms = exit.ended_ms;
     let signal = exit.signal.or(exit.code.map(|code| code.saturating_sub(128)));
     let has_crashed = signal.is_some_and(|signal| CRASH_SIGNALS.contains(&signal));
     let find_error = move |lines: &[LogLine]| parse::find_error(lines, ended_ms);
     let logged = search_log_tail(paths, worker, report.log_end, find_error).await;
+    if !is_distributed(&worker.spec()) {
+        report.logged_error = logged.and_then(from_last_frame);
+        return;
+    }
     report.logged_error = logged.filter(|logged| !(has_crashed && logged.is_lost_peer));
 
     let is_lost_peer = matches!(report.logged_error, Some(LoggedError { is_lost_peer: true, .. }));
     if is_lost_peer && !was_stop_requested && worker.spec().nnodes > 1 {
         worker.skip_optional_steps.run_until_cancelled(tokio::time::sleep(LOST_PEER_DELAY)).await;
     }
+}
+
+/// Shortens the error of a single process to its exception. The replicated state stores it for each of
+/// thousands of tasks, and the log shows the rest.
+fn from_last_frame(mut error: LoggedError) -> Option<LoggedError> {
+    let last_frame = error.lines.iter().rposition(|line| line.starts_with("  File "))?;
+    let from_frame = error.lines.split_off(last_frame).into_iter();
+    let lines = from_frame.filter(|line| !line.starts_with("    ")).take(2).collect();
+    Some(LoggedError { lines, at_ms: error.at_ms, ..LoggedError::default() })
 }
 
 /// Applies `find` to the last lines of a worker's log. Returns `None` if they cannot be read.
@@ -75,7 +101,7 @@ async fn search_log_tail<T: Send + 'static>(
     WorkerFailure::flatten(search.await).ok().flatten()
 }
 
-/// Splits records into lines, without joining parts of stdout and stderr.
+/// Splits records into the command's own lines, without joining parts of stdout and stderr.
 fn lines(records: &[SpoolRecord]) -> Vec<LogLine> {
     let line = |bytes: &[u8], at_ms| {
         // Of a progress bar, only the last state counts.
@@ -98,7 +124,7 @@ fn lines(records: &[SpoolRecord]) -> Vec<LogLine> {
     }
 
     lines.extend(partial_lines.iter().map(|(bytes, at_ms)| line(bytes, *at_ms)));
-    lines.retain(|line| !line.text.is_empty());
+    lines.retain(|line| !line.text.is_empty() && !line.text.starts_with(SERVER_PREFIX));
     lines.sort_by_key(|line| line.at_ms);
     lines
 }

@@ -50,7 +50,7 @@ pub(crate) fn try_publish_inline(
     let mut report = WorkerReport { reads: reads::to_wire(worker), ..WorkerReport::default() };
     let outcome = determine_outcome(ctx, worker, &spec, was_stop_requested, &mut report).ok()?;
     if outcome != Outcome::Succeeded
-        && (logged_error::is_distributed(&spec)
+        && (logged_error::is_possible(&spec, was_stop_requested, &report)
             || logged_error::broken_pipe::is_possible(&spec, &report)
             || !spec.image.is_empty()
             || node_faults::is_possible(ctx, worker))

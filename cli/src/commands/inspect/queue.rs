@@ -79,6 +79,7 @@ impl Printable for QueueView {
             Column::new("NEEDS"),
             Column::untruncated("WAITED"),
             Column::new("STATUS"),
+            Column::wide_only("REASON"),
         ];
 
         let mut table = Table::new(columns, EMPTY_MESSAGE);
@@ -99,6 +100,7 @@ impl Printable for QueueView {
                 Cell::new(describe_request(item)),
                 Cell::age(options, item.queued_at_ms),
                 Cell::new(&item.status),
+                Cell::new(&item.reason),
             ]);
         }
         table

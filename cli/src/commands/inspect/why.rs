@@ -59,7 +59,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             Err(error) => return Err(error),
         },
     };
-    let limit = env.printer.default_limit(EXPLAINED_TASKS_MAX).unwrap_or(usize::MAX);
+    let limit = env.printer.default_limit(EXPLAINED_TASKS_MAX).unwrap_or(LISTED_TASKS_MAX);
     let omitted = queries.split_off(queries.len().min(limit));
 
     for WhyQuery { key, similar_tasks } in queries {
@@ -126,11 +126,13 @@ fn is_missing_repository_error(line: &str) -> bool {
         || line.contains("refs/heads/not-a-git-repository")
 }
 
-/// Maximum number of tasks to explain for a run or stage whose tasks wait for many different
+/// Maximum number of tasks to explain for a run or stage whose tasks fail or wait for many different
 /// reasons.
 const EXPLAINED_TASKS_MAX: usize = 8;
+/// The limit for machine-readable output. Each explanation takes a request, and one more for its log.
+const LISTED_TASKS_MAX: usize = 100;
 
-/// A task to explain, representing all tasks that wait for the same reason.
+/// A task to explain, representing all tasks that failed or wait for the same reason.
 #[derive(Debug, PartialEq, Eq)]
 struct WhyQuery {
     key: String,
@@ -140,7 +142,11 @@ struct WhyQuery {
 
 /// Returns the tasks to explain for the run, stage or task that `name` selects.
 async fn run_queries(client: &Client, name: &str) -> Result<Vec<WhyQuery>> {
-    waiting_tasks(client, &client.resolve_target(name).await?).await
+    let target = client.resolve_target(name).await?;
+    if target.subpath.contains('[') || !is_run_name(&target.run) {
+        return Ok(vec![WhyQuery { key: target.key(), similar_tasks: 0 }]);
+    }
+    Ok(select_queries(&client.get_run(&target.run).await?, &target))
 }
 
 /// Returns the run of the explained task, if that task has failed.
@@ -150,52 +156,27 @@ async fn fetch_failed_run(client: &Client, explained: Option<&TaskExplanation>) 
     client.get_run(run).await.ok()
 }
 
-/// Returns the waiting tasks of a run or stage, or the target itself if no task is waiting.
-async fn waiting_tasks(client: &Client, target: &RunTarget) -> Result<Vec<WhyQuery>> {
-    let target_only = || vec![WhyQuery { key: target.key(), similar_tasks: 0 }];
-    if target.subpath.contains('[') || !is_run_name(&target.run) {
-        return Ok(target_only());
-    }
-    let queries = group_waiting_tasks(&client.get_run(&target.run).await?, target);
-    Ok(if queries.is_empty() { target_only() } else { queries })
-}
+/// Returns the failed and the waiting tasks of a run or stage, as the coordinator has grouped them.
+fn select_queries(run: &v1::Run, target: &RunTarget) -> Vec<WhyQuery> {
+    let of_kind = |kind: &str| -> Vec<WhyQuery> {
+        let groups = run.task_groups.iter().filter(|group| {
+            group.kind == kind && (target.subpath.is_empty() || target.subpath == group.stage)
+        });
+        groups
+            .map(|it| WhyQuery { key: it.target.clone(), similar_tasks: it.alike as usize })
+            .collect()
+    };
+    let (mut queries, waits) = (of_kind("failure"), of_kind("wait"));
 
-/// Groups the waiting tasks and returns one task per group. Tasks of a stage request the same
-/// resources, so they can differ only in state, reason and assigned nodes.
-fn group_waiting_tasks(run: &v1::Run, target: &RunTarget) -> Vec<WhyQuery> {
-    let mut groups: Vec<(_, WhyQuery)> = Vec::new();
-    for stage in &run.stages {
-        for task in stage.tasks.iter().filter(|task| target.overlaps_task(&task.key)) {
-            let workers = match TaskStatus::parse(&task.state) {
-                Some(TaskStatus::Queued) => None,
-                _ if task.starting_server.is_some() => None,
-                Some(TaskStatus::Unknown | TaskStatus::Starting) => {
-                    task.attempts.last().map(|attempt| &attempt.workers)
-                }
-                Some(
-                    TaskStatus::Waiting
-                    | TaskStatus::Running
-                    | TaskStatus::Succeeded
-                    | TaskStatus::Failed
-                    | TaskStatus::Error
-                    | TaskStatus::Cancelled
-                    | TaskStatus::Skipped,
-                )
-                | None => continue,
-            };
-            let nodes: Vec<&str> =
-                workers.into_iter().flatten().map(|worker| worker.node.as_str()).collect();
-
-            let group_key = (&stage.name, &task.state, &task.reason, nodes);
-            match groups.iter_mut().find(|(key, _)| *key == group_key) {
-                Some((_, query)) => query.similar_tasks += 1,
-                None => {
-                    groups.push((group_key, WhyQuery { key: task.key.clone(), similar_tasks: 0 }))
-                }
-            }
-        }
+    // The explanation of the target itself says what else it does, or how it ended.
+    let stage = run.stages.iter().find(|stage| stage.name == target.subpath);
+    let state = stage.map_or(&run.state, |stage| &stage.state);
+    let has_ended = TaskStatus::parse(state).is_some_and(TaskStatus::is_final);
+    if waits.is_empty() && (queries.is_empty() || !has_ended) {
+        queries.push(WhyQuery { key: target.key(), similar_tasks: 0 });
     }
-    groups.into_iter().map(|(_, query)| query).collect()
+    queries.extend(waits);
+    queries
 }
 
 async fn fetch_lineage(

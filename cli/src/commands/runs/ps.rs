@@ -173,7 +173,7 @@ fn run_table<'a>(
             Cell::run_state(run),
             Cell::new(format!("{ended_stages}/{}", run.stages.len())),
             Cell::age(options, run.created_ms),
-            Cell::duration(options, run.started_ms, run.ended_ms),
+            Cell::duration(options, run.duration_start_ms(), run.ended_ms),
             Cell::with_csv(short_commit(&git), format!("{}{dirty_mark}", git.commit)),
             Cell::new(reason(run)),
             Cell::new(&git.branch),

@@ -375,8 +375,9 @@ impl GateSummary {
 impl FailedTask {
     fn new(stage: &StageName, task: &Task) -> Self {
         let attempt = task.attempts.last();
-        let error =
-            attempt.and_then(|attempt| attempt.decisive_rank).and(task.result.rank_error.as_ref());
+        // Of a single process, only the exception is stored, so its log says more.
+        let is_gang = attempt.is_some_and(|attempt| attempt.workers.len() > 1);
+        let error = task.result.rank_error.as_ref().filter(|it| is_gang || it.rank.is_some());
         let mut workers = attempt.into_iter().flat_map(|attempt| &attempt.workers);
 
         Self {

@@ -132,7 +132,7 @@ impl RunField {
             Self::Created => number(Some(summary.created_ms)),
             Self::Age => number(Some(now_ms.saturating_sub(summary.created_ms))),
             Self::Duration => {
-                let started = run.map_or(summary.created_ms, |run| run.started_ms);
+                let started = run.map_or(summary.created_ms, |run| run.duration_start_ms());
                 let ended = if summary.ended_ms == 0 { now_ms } else { summary.ended_ms };
                 number((started > 0).then(|| ended.saturating_sub(started)))
             }

@@ -15,7 +15,7 @@ use super::field::{RunField, closest_match};
 use super::order::{SearchOrder, SortPosition};
 use super::row::SearchRow;
 use super::syntax::split_filter;
-use crate::run_values::is_same_param;
+use crate::run_values::{ValuesByName, is_same_param};
 
 const PAGE_DEFAULT: usize = 100;
 const PAGE_MAX: usize = 1_000;
@@ -154,11 +154,20 @@ impl RunSearch {
         }
 
         self.keep_first_rows();
+        let top_names = |counts| by_frequency(counts).take(NAMES_RETURNED_MAX).map(str::to_owned);
+        let param_names: Vec<String> = top_names(&self.matching_names.params).collect();
+        let metric_names: Vec<String> = top_names(&self.matching_names.metrics).collect();
         let runs = self.rows.into_iter().map(|(position, mut row)| {
             let cell =
                 |field: &RunField| (field.to_string(), column_text(field, &row, self.now_ms));
             row.message.columns = self.columns.iter().map(cell).collect();
-            (position, row.into_message())
+            // A run lists `train:loss` as `loss` if no other task has it, but other runs may not.
+            let params = sole_values(&row.values.params, &param_names, |a, b| is_same_param(a, b));
+            let metrics = sole_values(&row.values.metrics, &metric_names, |_, _| false);
+            let mut message = row.into_message();
+            message.params.extend(params);
+            message.metrics.extend(metrics);
+            (position, message)
         });
         let mut page_bytes = 0;
         let is_full = |items: &[ExperimentRun]| {
@@ -167,17 +176,31 @@ impl RunSearch {
         };
         let page = SearchPage::fill(runs, is_full, |position| position.token());
 
-        let top_names = |counts| by_frequency(counts).take(NAMES_RETURNED_MAX).map(str::to_owned);
         Ok(SearchRunsResponse {
             items: page.items,
             next_page_token: page.next_token.unwrap_or_default(),
             total: self.total,
-            param_names: top_names(&self.matching_names.params).collect(),
-            metric_names: top_names(&self.matching_names.metrics).collect(),
+            param_names,
+            metric_names,
             columns: self.columns.iter().map(ToString::to_string).collect(),
             ..SearchRunsResponse::default()
         })
     }
+}
+
+/// Returns the value that a filter finds under each of `keys` that names a task, unless it finds
+/// different ones.
+fn sole_values<T: Clone>(
+    values: &ValuesByName<T>,
+    keys: &[String],
+    is_same: fn(&T, &T) -> bool,
+) -> Vec<(String, T)> {
+    let sole_value = |key: &String| {
+        let found = values.get(key);
+        let (&first, others) = found.split_first()?;
+        others.iter().all(|&other| is_same(first, other)).then(|| (key.clone(), first.clone()))
+    };
+    keys.iter().filter(|key| key.contains(':')).filter_map(sole_value).collect()
 }
 
 fn distinct<'a>(fields: impl Iterator<Item = &'a RunField>) -> Vec<RunField> {

@@ -176,3 +176,11 @@ fn response_lists_names_and_the_columns_in_use() {
     assert_eq!(page.items[1].columns["metrics.val/loss"], "0.1, 0.9");
     assert_eq!(page.items[1].metrics["eval:val/loss"], 0.9);
 }
+
+#[test]
+fn metric_that_one_task_logged_is_also_under_the_key_that_other_runs_give_it() {
+    let response = filtered("").expect("a page");
+    let first = response.items.last().expect("t-1");
+    assert_eq!(first.metrics.get("train:val/loss"), Some(&0.5));
+    assert_eq!(first.metrics.get("eval:val/loss"), None);
+}

@@ -390,8 +390,9 @@ pub fn cluster_snapshot(state: &State) -> ClusterSnapshot {
                 memory: node.memory,
                 cpu_used: node.used.cpu,
                 memory_used: node.used.memory,
-                devices: devices(node, ToString::to_string, |worker| {
-                    format!("{worker} cannot be killed")
+                // Users of other projects see this reason, so it names no worker.
+                devices: devices(node, ToString::to_string, |_| {
+                    "a process cannot be killed".to_owned()
                 }),
                 availability,
                 networks: node.networks.clone(),

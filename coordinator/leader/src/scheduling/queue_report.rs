@@ -1,6 +1,11 @@
 //! Reports the order of the queue, its reservations and each user's share.
 
-use runyard_scheduler::{AccountShare, Reservation, account_shares, schedule};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use runyard_scheduler::{
+    AccountShare, PassOptions, ReasonCount, Reservation, account_shares, schedule,
+};
 use runyard_state::State;
 use runyard_types::{DurationMs, TaskKey};
 
@@ -16,6 +21,8 @@ pub struct QueueReport {
     pub waiting: Vec<TaskKey>,
     /// How many of the first tasks in `waiting` fit now.
     pub starting_count: usize,
+    /// Why each of the others does not.
+    pub reasons: BTreeMap<TaskKey, Arc<[ReasonCount]>>,
     /// The number of queued tasks that may not be placed yet, for example because of `max-parallel`
     /// or a retry's backoff.
     pub omitted_count: usize,
@@ -29,14 +36,16 @@ pub fn queue_report(soft_state: &LeaderSoftState, state: &State, now: DurationMs
     let mut fleet = connected_cluster(soft_state, state, now);
     let mut queue = whole_queue(state, now);
     add_input_space(soft_state, state, &mut fleet.nodes, &mut queue);
-    let plan = schedule(&fleet, &queue, &pass_options(state, now));
+    let options = PassOptions { computes_wait_reasons: true, ..pass_options(state, now) };
+    let plan = schedule(&fleet, &queue, &options);
 
     let considered_count =
         queue.iter().filter(|demand| state.queued_tasks.contains(&demand.key)).count();
     let starting = plan.placements.len();
     let placed = plan.placements.into_iter().map(|placement| placement.task);
     QueueReport {
-        waiting: placed.chain(plan.waiting.into_iter().map(|waiting| waiting.task)).collect(),
+        waiting: placed.chain(plan.waiting.iter().map(|waiting| waiting.task.clone())).collect(),
+        reasons: plan.waiting.into_iter().map(|waiting| (waiting.task, waiting.reasons)).collect(),
         starting_count: starting,
         omitted_count: state.queued_tasks.size().saturating_sub(considered_count),
         reservations: plan.reservations,

@@ -8,12 +8,13 @@ use runyard_proto::v1::{self, FairShare, QueueEntry, QueueReservation, QueueResp
 use runyard_requests::grpc_status::{proposal_status, task_failed};
 use runyard_scheduler::{AccountShare, ResourceShare};
 use runyard_state::State;
-use runyard_state::entity::Grants;
+use runyard_state::entity::{Grants, Task};
 use runyard_transport::task::blocking;
-use runyard_types::TaskKey;
 use runyard_types::states::QueueStatus;
+use runyard_types::{DurationMs, TaskKey};
 use tonic::Status;
 
+use super::runs::{OtherProjectTasks, summarize_wait};
 use crate::context::ServerContext;
 
 /// A stage with more tasks of one status than this gets a single entry for them.
@@ -30,12 +31,12 @@ pub(super) async fn get(
     let ctx = ctx.clone();
     // A pass over the whole queue is too long for an async task.
     let ordering = blocking(move || {
-        let report =
-            queue_report(&ctx.soft_state, &view.state, ctx.replicated.elapsed(&view.state));
+        let now = ctx.replicated.elapsed(&view.state);
+        let report = queue_report(&ctx.soft_state, &view.state, now);
         QueueResponse {
             index: view.index,
             pool_notes: ctx.soft_state.pools().iter().flat_map(|pool| pool.notes()).collect(),
-            ..response(&view.state, &report, &grants, list_every_task)
+            ..response(&view.state, &report, &grants, list_every_task, now)
         }
     });
     ordering.await.map_err(task_failed("order the queue"))
@@ -46,9 +47,15 @@ fn response(
     report: &QueueReport,
     grants: &Grants,
     list_every_task: bool,
+    now: DurationMs,
 ) -> QueueResponse {
-    let (items, tasks_omitted) =
-        entries(state, &queued_tasks(state, report), grants, list_every_task);
+    let tasks = queued_tasks(state, report);
+    let hidden_tasks = OtherProjectTasks::new(tasks.iter().map(|task| task.key), grants);
+    let explain = |task: &Task| {
+        let reasons = report.reasons.get(&task.key).map(|reasons| &**reasons);
+        summarize_wait(state, task, reasons, &hidden_tasks, now)
+    };
+    let (items, tasks_omitted) = entries(state, &tasks, grants, list_every_task, &explain);
     let reservations = report.reservations.iter().map(|reservation| {
         let task =
             Some(&reservation.task).filter(|task| grants.role_in(Some(&task.project)).is_some());
@@ -100,6 +107,7 @@ fn entries(
     tasks: &[QueuedTask<'_>],
     grants: &Grants,
     list_every_task: bool,
+    explain: &dyn Fn(&Task) -> String,
 ) -> (Vec<QueueEntry>, u32) {
     let mut counts = BTreeMap::new();
     for QueuedTask { key, status, .. } in tasks {
@@ -127,7 +135,7 @@ fn entries(
             {
                 entry_index_by_group.insert(group, entries.len());
             }
-            entries.push(entry(state, task, is_hidden));
+            entries.push(entry(state, task, is_hidden, explain));
         } else {
             omitted += 1;
         }
@@ -135,7 +143,12 @@ fn entries(
     (entries, omitted)
 }
 
-fn entry(state: &State, queued: &QueuedTask<'_>, is_hidden: bool) -> QueueEntry {
+fn entry(
+    state: &State,
+    queued: &QueuedTask<'_>,
+    is_hidden: bool,
+    explain: &dyn Fn(&Task) -> String,
+) -> QueueEntry {
     let anonymous_entry = QueueEntry {
         position: queued.position,
         last_position: queued.position,
@@ -164,6 +177,7 @@ fn entry(state: &State, queued: &QueuedTask<'_>, is_hidden: bool) -> QueueEntry 
         resources: Some(resources_message(&task.resources)),
         nodes: task.nodes,
         queued_at_ms: task.queued_at.map_or(0, |at| at.0),
+        reason: if queued.status == QueueStatus::Starting { String::new() } else { explain(task) },
         ..anonymous_entry
     }
 }

@@ -31,6 +31,7 @@ mod reuse;
 mod shell;
 pub(super) mod submission_limits;
 pub(crate) mod submit;
+mod task_groups;
 mod test_files;
 pub(super) mod unsent_predictions;
 mod view;
@@ -66,6 +67,7 @@ use tonic::{Request, Response, Status};
 pub(super) use self::expiry::check_code_retained;
 pub(super) use self::list::listed_run;
 pub(super) use self::resubmit::{check_still_stored, full_submission};
+pub(super) use self::why::{OtherProjectTasks, summarize_wait};
 use super::models::lineage;
 use crate::context::ServerContext;
 

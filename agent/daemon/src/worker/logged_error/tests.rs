@@ -77,3 +77,11 @@ fn crashed_rank_is_taken_from_the_report_of_runyards_launchers() {
     let log = traceback("[rank2]: ", RESET) + "runyard: rank 3 exited with status 139\n";
     assert_eq!(found(&log, 0), Some((Some(3), "(exit status 139)".into(), false)));
 }
+
+#[test]
+fn error_of_a_single_process_is_its_last_frame_and_its_exception() {
+    let lines =
+        ["Traceback", "  File \"a.py\"", "  File \"b.py\"", "    f()", "KeyError: 1", "bye"];
+    let error = LoggedError { lines: lines.map(str::to_owned).into(), ..Default::default() };
+    assert_eq!(from_last_frame(error).expect("a frame").lines, [lines[2], lines[4]]);
+}

@@ -190,7 +190,7 @@ impl RunView {
         pairs.extend(trigger_facts(run));
         pairs.extend([
             ("created", time(run.created_ms)),
-            ("took", duration(options.now_ms, run.started_ms, run.ended_ms)),
+            ("took", duration(options.now_ms, run.duration_start_ms(), run.ended_ms)),
             ("by", run.principal.clone()),
             // The archived run that this one repeats.
             ("again", run.again.clone()),

@@ -51,23 +51,23 @@ fn holder_is_described_by_user_run_and_amounts() {
 }
 
 #[test]
-fn why_queries_one_task_per_group_of_similar_tasks() {
-    let task = |index: usize, state: &str, reason: &str| v1::Task {
-        key: format!("d-1/train[{index}]"),
-        state: state.into(),
-        reason: reason.into(),
-        ..Default::default()
+fn why_explains_each_failure_and_wait_or_else_the_target() {
+    let keys = |state: &str, kinds: &[&str], subpath: &str| -> Vec<String> {
+        let group = |kind: &&str| v1::TaskGroup {
+            kind: (*kind).into(),
+            stage: "a".into(),
+            target: (*kind).into(),
+            ..Default::default()
+        };
+        let task_groups = kinds.iter().map(group).collect();
+        let run = v1::Run { state: state.into(), task_groups, ..Default::default() };
+        let target = RunTarget { run: "d-1".into(), subpath: subpath.into() };
+        select_queries(&run, &target).into_iter().map(|query| query.key).collect()
     };
-    let mut tasks = vec![task(0, "running", ""), task(1, "queued", "it failed: exit status 1")];
-    tasks.extend((2..60).map(|index| task(index, "queued", "")));
-    let stage = v1::Stage { name: "train".into(), tasks, ..Default::default() };
-    let run = v1::Run { name: "d-1".into(), stages: vec![stage], ..Default::default() };
-    let query = |index: usize, similar_tasks| WhyQuery {
-        key: format!("d-1/train[{index}]"),
-        similar_tasks,
-    };
-    let target = RunTarget { run: "d-1".into(), subpath: String::new() };
-    assert_eq!(group_waiting_tasks(&run, &target), [query(1, 0), query(2, 57)]);
+    assert_eq!(keys("failed", &["failure", "failure", "warning"], ""), ["failure", "failure"]);
+    assert_eq!(keys("running", &["failure", "wait", "progress"], "a"), ["failure", "wait"]);
+    assert_eq!(keys("running", &["failure", "progress"], ""), ["failure", "d-1"]);
+    assert_eq!(keys("failed", &["failure"], "b"), ["d-1/b"]);
 }
 
 #[test]

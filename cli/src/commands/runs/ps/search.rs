@@ -193,7 +193,7 @@ fn default_cell(title: &str, item: &v1::ExperimentRun, options: &RenderOptions) 
         "AGE" => Cell::age(options, item.created_ms),
         "TOOK" => Cell::duration(
             options,
-            run.map_or(item.created_ms, |run| run.started_ms),
+            run.map_or(item.created_ms, v1::Run::duration_start_ms),
             item.ended_ms,
         ),
         "BY" => Cell::new(mlflow.map_or("", |info| &info.user)),

@@ -179,10 +179,13 @@ fn detach_message(run: &str) -> String {
     )
 }
 
-/// Returns the run's start time. For a run restored entirely from the cache, this is its submission
-/// time.
+/// Returns the time from which the run's duration counts. For a run restored entirely from the cache,
+/// this is its submission time.
 pub(super) fn start_time_ms(run: &v1::Run) -> u64 {
-    if run.started_ms > 0 { run.started_ms } else { run.created_ms.max(1) }
+    match run.duration_start_ms() {
+        0 => run.created_ms.max(1),
+        start_ms => start_ms,
+    }
 }
 
 /// Summarizes a finished run in one line: its state, duration and reason.

@@ -48,6 +48,6 @@ fn wedged_sharer_withholds_the_device() {
     env.ok(Command::ReportWorkers(ReportWorkers { node: "n1".parse().expect("a name"), items }));
     let fleet = cluster_snapshot(&env.state);
     let device = &fleet.nodes.values().next().expect("a node").devices[0];
-    assert_eq!(device.withheld_reason.as_deref(), Some("s-1/a.1:0 cannot be killed"));
+    assert_eq!(device.withheld_reason.as_deref(), Some("a process cannot be killed"));
     assert_eq!(shares(&fleet), [250]);
 }

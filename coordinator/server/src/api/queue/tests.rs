@@ -44,8 +44,11 @@ fn interleaved_backlogs_get_one_entry_each_and_deferred_tasks_come_last() {
         "0-0 default-1/a[5] ×1 deferred",
         "0-0 secret-1/a[5] ×1 deferred",
     ];
-    assert_eq!(rows(&response(&env.state, &report, &grants, false)), expected);
-    let each = response(&env.state, &report, &grants, true);
+    assert_eq!(
+        rows(&response(&env.state, &report, &grants, false, env.state.clock.elapsed)),
+        expected
+    );
+    let each = response(&env.state, &report, &grants, true, env.state.clock.elapsed);
     let tasks: Vec<String> = each.items.iter().take(10).map(|it| it.task.clone()).collect();
     assert_eq!(tasks, report.waiting.iter().map(ToString::to_string).collect::<Vec<_>>());
 }
@@ -63,7 +66,7 @@ fn unreadable_projects_appear_only_as_totals() {
     let mut grants = Grants::default();
     grants.projects.insert(ProjectName::default_project(), Role::Viewer);
     for all in [false, true] {
-        let answer = response(&env.state, &report, &grants, all);
+        let answer = response(&env.state, &report, &grants, all, env.state.clock.elapsed);
         assert!(!format!("{answer:?}").contains("secret"), "{answer:?}");
         let hidden = answer.items.iter().filter(|it| it.hidden);
         assert!(hidden.clone().all(|it| it.user.is_empty() && it.resources.is_none()));
@@ -71,5 +74,17 @@ fn unreadable_projects_appear_only_as_totals() {
         let [own, others] = &answer.projects[..] else { panic!("{answer:?}") };
         assert!(own.project == "default" && others.hidden && answer.reservations[0].hidden);
         assert_eq!((others.gpu.map(|gpu| gpu.waiting), answer.users.len()), (Some(5.0), 1));
+    }
+}
+
+#[test]
+fn every_entry_says_why_it_waits() {
+    let (env, report) = two_backlogs();
+    let grants = Grants::everywhere(Role::Viewer);
+    let answer = response(&env.state, &report, &grants, true, env.state.clock.elapsed);
+    assert_eq!(answer.items.len(), 12);
+    for entry in &answer.items {
+        let expected = if entry.status == "deferred" { "`max-parallel`" } else { "1 node: " };
+        assert!(entry.reason.contains(expected), "{entry:?}");
     }
 }

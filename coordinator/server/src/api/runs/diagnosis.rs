@@ -1,4 +1,4 @@
-//! Converts a task's hangs and its first failing rank to response messages.
+//! Converts a task's hangs, its exception and its first failing rank to response messages.
 
 use runyard_proto::v1;
 use runyard_state::entity::{HangStatus, StackGroup, Task, TaskState};
@@ -36,6 +36,21 @@ pub(super) fn latest_hang(tasks: &[&Task]) -> Option<v1::Hang> {
 /// Returns the warning for a task that hangs now.
 pub(super) fn hang_warning(task: &Task) -> Option<String> {
     Some(format!("it hangs: {}", task.attempts.last()?.ongoing_hang()?.summary))
+}
+
+/// Returns the line that ends a failed task's traceback, such as `KeyError: 'age'`.
+pub(super) fn exception(task: &Task) -> Option<String> {
+    if task.state != TaskState::Failed {
+        return None;
+    }
+
+    let lines = &task.result.rank_error.as_ref()?.lines;
+    let last_frame = lines.iter().rposition(|line| line.starts_with("  File "))?;
+    // Indented lines quote the source.
+    let line = lines.iter().skip(last_frame).find(|line| !line.starts_with(' '))?;
+    // A stack dump is followed by any text.
+    let class = line.split(':').next()?;
+    (!class.contains(' ')).then(|| line.clone())
 }
 
 /// Returns the rank whose failure ended a distributed task.

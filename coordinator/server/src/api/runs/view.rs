@@ -17,8 +17,7 @@ use runyard_leader::reports::checkpoints;
 use runyard_leader::scheduling::demands::demand;
 use runyard_leader::soft_state::LeaderSoftState;
 use runyard_leader::sweep::{TrialStatus, TrialSummary, summarize_sweep};
-use runyard_pipeline::Preparation;
-use runyard_pipeline::Tune;
+use runyard_pipeline::{FanOut, Preparation, Tune};
 use runyard_proto::agent::{Phase, WorkerReport};
 use runyard_proto::v1;
 use runyard_state::State;
@@ -31,7 +30,7 @@ use runyard_types::states::ReasonKind;
 use runyard_types::states::{AttemptState, LogState, TaskStatus, WorkerStatus};
 use runyard_types::{AttemptKey, Cause, Outcome, TimestampMs, WorkerKey};
 
-use super::{deploy_notes, diagnosis, exclusive, expiry};
+use super::{deploy_notes, diagnosis, exclusive, expiry, task_groups};
 use crate::api::sweeps;
 
 /// Returns a run with all of its details.
@@ -107,7 +106,26 @@ pub(crate) fn run(state: &State, soft_state: &LeaderSoftState, run: &Run) -> v1:
         view.still_serving = deploy_notes::still_serving(state, run);
     }
     expiry::mark_expired_outputs(&mut view, state, run);
+    for stage in &mut view.stages {
+        stage.task_counts = task_groups::count_by_state(&stage.tasks);
+    }
+    view.task_groups = task_groups::group_tasks(&view, run);
     with_reason_label(view)
+}
+
+/// Returns a task's key. Until a `for-each` stage has its shards, one task stands for them, and has
+/// the stage's key.
+pub(super) fn shown_key(state: &State, task: &Task) -> String {
+    let is_sharded = || {
+        let run = task.key.run().and_then(|run| state.run(&task.key.project, run));
+        let stage = run.and_then(|run| run.definition_of(task));
+        stage.is_some_and(|stage| matches!(stage.fan_out(), FanOut::Shards(_)))
+    };
+    if task.shard.is_none() && task.state != TaskState::Succeeded && is_sharded() {
+        task.key.parent.to_string()
+    } else {
+        task.key.to_string()
+    }
 }
 
 /// How long a task waits for an autoscaled deployment to become idle, before that is worth a warning.
@@ -175,7 +193,8 @@ fn task(state: &State, soft_state: &LeaderSoftState, task: &Task) -> v1::Task {
         .map(|key| is_built_in.then(|| values.remove(key)).flatten().unwrap_or_default());
 
     v1::Task {
-        key: task.key.to_string(),
+        key: shown_key(state, task),
+        exception: diagnosis::exception(task).unwrap_or_default(),
         label: task.label.clone(),
         state: task_state_label(state, task, last_attempt),
         cached: task.cached,
@@ -465,6 +484,7 @@ fn worker(
 
 #[cfg(test)]
 mod tests {
+    use runyard_state::entity::{RankError, TaskResult};
     use runyard_state::{Command, LoseAttempt, SetLiveness};
     use runyard_test_state::StateFixture;
     use runyard_types::ExitReport;
@@ -518,5 +538,67 @@ mod tests {
         env.pass(600_000);
         env.place("t-1/a", &["n2"]);
         assert_eq!(reason(&env, &next), "it broke");
+    }
+
+    /// Submits a matrix `a` of five tasks, and a stage that needs it. Queues the matrix.
+    fn matrix_fixture(fail_fast: bool) -> StateFixture {
+        let mut env = StateFixture::new();
+        env.state.version = runyard_state::STATE_VERSION;
+        env.node("n1", &[]);
+        env.submit(&format!(
+            "version: 3\nname: t\nstages:\n  b: {{ run: x, needs: a }}\n  \
+             a: {{ run: x, matrix: {{ axes: {{ n: [0, 1, 2, 3, 4] }}, fail-fast: {fail_fast} }} }}\n"
+        ));
+        (0..5).for_each(|index| env.queue(&format!("t-1/a[{index}]"), Vec::new()));
+        env
+    }
+
+    fn raise(env: &mut StateFixture, key: &str, exception: &str) {
+        let attempt = env.place(key, &["n1"]);
+        let lines = vec!["  File \"a.py\", line 1".to_owned(), exception.to_owned()];
+        let rank_error = Some(Box::new(RankError { rank: None, lines }));
+        let outcome = Outcome::Ended { cause: Cause::Failure, reason: "exit status 1".into() };
+        env.finish(attempt, outcome, 0, TaskResult { rank_error, ..Default::default() });
+    }
+
+    fn only_run(env: &StateFixture) -> v1::Run {
+        run(&env.state, &LeaderSoftState::new(), env.state.runs.values().next().expect("a run"))
+    }
+
+    #[test]
+    fn tasks_with_different_exceptions_are_different_causes_and_come_before_waits() {
+        let mut env = matrix_fixture(false);
+        raise(&mut env, "t-1/a[0]", "KeyError: 'age'");
+        raise(&mut env, "t-1/a[1]", "ValueError: empty");
+        raise(&mut env, "t-1/a[2]", "KeyError: 'age'");
+        let describe =
+            |it: &v1::TaskGroup| format!("{} {} +{} {}", it.kind, it.target, it.alike, it.cause);
+        let groups: Vec<String> = only_run(&env).task_groups.iter().map(describe).collect();
+        let expected = [
+            "failure t-1/a[0] +1 KeyError: 'age'",
+            "failure t-1/a[1] +0 ValueError: empty",
+            "wait t-1/a[3] +1 ",
+        ];
+        assert_eq!(groups, expected);
+    }
+
+    #[test]
+    fn tasks_are_counted_by_state_with_failures_first() {
+        let mut env = matrix_fixture(true);
+        raise(&mut env, "t-1/a[2]", "KeyError: 'age'");
+        let stage = only_run(&env).stages.into_iter().find(|it| it.name == "a").expect("a");
+        let counts: Vec<_> =
+            stage.task_counts.iter().map(|it| (it.state.as_str(), it.tasks)).collect();
+        assert_eq!(counts, [("failed", 1), ("cancelled", 4)]);
+    }
+
+    #[test]
+    fn stage_without_its_shards_shows_no_task_that_looks_like_one() {
+        let mut env = StateFixture::new();
+        env.submit(
+            "version: 3\nname: t\nstages:\n  split: { run: x, outputs: { parts: out } }\n  \
+             embed: { run: x, inputs: { part: split.parts }, for-each: part }\n",
+        );
+        assert_eq!(only_run(&env).stages[1].tasks[0].key, "t-1/embed");
     }
 }

@@ -29,12 +29,15 @@ use runyard_pipeline::{Source, StageRole};
 use runyard_proto::v1::{Reason, WhyRequest, WhyResponse};
 use runyard_requests::names;
 use runyard_scheduler::{
-    ClusterSnapshot, Demand, PassOptions, SuggestedChange, WaitReason, WorkerAllocation, explain,
+    ClusterSnapshot, PassOptions, ReasonCount, SuggestedChange, WaitReason, WorkerAllocation,
+    explain,
 };
 use runyard_state::State;
 use runyard_state::entity::{Attempt, Grants, Node, RunHold, Task, TaskState};
 use runyard_types::states::TaskStatus;
-use runyard_types::{AttemptKey, DurationMs, NodeName, Parent, ProjectName, StageName, WorkerKey};
+use runyard_types::{
+    AttemptKey, DurationMs, NodeName, Parent, ProjectName, StageName, TaskKey, WorkerKey,
+};
 use tonic::Status;
 
 pub(super) use self::faults::{with_lookup_failure, with_store_fault};
@@ -76,7 +79,7 @@ pub(super) fn why(
         .ok_or_else(|| Status::not_found(format!("`{}` has no tasks", request.target)))?;
 
     let mut response = WhyResponse {
-        task: task.key.to_string(),
+        task: super::view::shown_key(state, task),
         state: task.state.as_str().to_owned(),
         nodes_total: state.nodes.size() as u32,
         hang: diagnosis::latest_hang(&tasks),
@@ -191,12 +194,15 @@ const ANOTHER_PROJECT: &str = "another project";
 
 /// The queued tasks of projects that the caller may not read, by their scheduler names, which omit
 /// the project. Used to redact explanations.
-struct OtherProjectTasks(BTreeSet<String>);
+pub(in crate::api) struct OtherProjectTasks(BTreeSet<String>);
 
 impl OtherProjectTasks {
-    fn new(queue: &[Demand], grants: &Grants) -> Self {
-        let is_hidden = |demand: &&Demand| grants.role_in(Some(&demand.key.project)).is_none();
-        Self(queue.iter().filter(is_hidden).map(|demand| demand.key.to_string()).collect())
+    pub(in crate::api) fn new<'a>(
+        tasks: impl Iterator<Item = &'a TaskKey>,
+        grants: &Grants,
+    ) -> Self {
+        let hidden = tasks.filter(|key| grants.role_in(Some(&key.project)).is_none());
+        Self(hidden.map(ToString::to_string).collect())
     }
 
     fn redact_name(&self, task: &str) -> String {
@@ -235,11 +241,63 @@ impl OtherProjectTasks {
     }
 }
 
+/// Says in one sentence why a queued task waits. `reasons` are the scheduler's, if it considers the task.
+pub(in crate::api) fn summarize_wait(
+    state: &State,
+    task: &Task,
+    reasons: Option<&[ReasonCount]>,
+    hidden_tasks: &OtherProjectTasks,
+    now: DurationMs,
+) -> String {
+    let Some(reasons) = reasons else {
+        return describe_missing_permission(state, task)
+            .unwrap_or_else(|| describe_deferral(state, task, now));
+    };
+    let main_reason = reasons.first().map(|count| &count.reason);
+    if main_reason == Some(&WaitReason::NoNodes) {
+        return WaitReason::NoNodes.to_string();
+    }
+    main_reason
+        .and_then(|reason| describe_quota_wait(&task.key.project, reason))
+        .unwrap_or_else(|| list_reasons(reasons, hidden_tasks))
+}
+
+fn list_reasons(reasons: &[ReasonCount], hidden_tasks: &OtherProjectTasks) -> String {
+    let describe = |count: &ReasonCount| {
+        let nodes = if count.nodes == 1 { "node" } else { "nodes" };
+        format!("{} {nodes}: {}", count.nodes, hidden_tasks.redact_reason(&count.reason))
+    };
+    reasons.iter().map(describe).collect::<Vec<_>>().join("; ")
+}
+
+fn describe_missing_permission(state: &State, task: &Task) -> Option<String> {
+    let run = state.run(&task.key.project, task.key.run()?)?;
+    let missing_permission = check_owner_may_submit(state, run).err()?;
+    Some(format!("it is blocked regardless of capacity: {missing_permission}"))
+}
+
+/// Describes why the scheduler does not consider a queued task.
+fn describe_deferral(state: &State, task: &Task, now: DurationMs) -> String {
+    if task.not_before > now {
+        let wait = DurationMs(task.not_before.0 - now.0);
+        format!("it will be retried in {wait}: {}", task.reason)
+    } else if awaits_changes(state, task) {
+        "it waits until the changed files of its previous attempt are stored".to_owned()
+    } else if let Some(obstacle) = state.publish_obstacle(&task.key) {
+        obstacle
+    } else if let Some(blocker) = exclusive::describe_blocking_attempt(state, task) {
+        blocker
+    } else {
+        "its previous attempt has not been released yet, or its stage has reached `max-parallel`"
+            .to_owned()
+    }
+}
+
 fn explain_queued(state: &State, ctx: WhyContext<'_>, task: &Task, response: &mut WhyResponse) {
     let WhyContext { soft_state, grants, now } = ctx;
     let run = task.key.run().and_then(|run| state.run(&task.key.project, run));
-    if let Some(Err(missing_permission)) = run.map(|run| check_owner_may_submit(state, run)) {
-        response.sentence = format!("it is blocked regardless of capacity: {missing_permission}");
+    if let Some(sentence) = describe_missing_permission(state, task) {
+        response.sentence = sentence;
         return;
     }
 
@@ -251,18 +309,7 @@ fn explain_queued(state: &State, ctx: WhyContext<'_>, task: &Task, response: &mu
     let options = PassOptions { now_ms, ..PassOptions::default() };
 
     let Some(explanation) = explain(&cluster, &queue, &options, &task.key) else {
-        response.sentence = if task.not_before > now {
-            let wait = DurationMs(task.not_before.0 - now.0);
-            format!("it will be retried in {wait}: {}", task.reason)
-        } else if awaits_changes(state, task) {
-            "it waits until the changed files of its previous attempt are stored".to_owned()
-        } else if let Some(obstacle) = state.publish_obstacle(&task.key) {
-            obstacle
-        } else if let Some(blocker) = exclusive::describe_blocking_attempt(state, task) {
-            blocker
-        } else {
-            "its previous attempt has not been released yet, or its stage has reached `max-parallel`".to_owned()
-        };
+        response.sentence = describe_deferral(state, task, now);
         return;
     };
 
@@ -280,7 +327,7 @@ fn explain_queued(state: &State, ctx: WhyContext<'_>, task: &Task, response: &mu
         response.next = "runyard queue".to_owned();
     }
 
-    let hidden_tasks = OtherProjectTasks::new(&queue, grants);
+    let hidden_tasks = OtherProjectTasks::new(queue.iter().map(|demand| &demand.key), grants);
     let change = explanation.suggested_change.as_ref();
     response.cheapest_change =
         change.map(|change| hidden_tasks.redact_change(change)).unwrap_or_default();
@@ -318,19 +365,11 @@ fn explain_queued(state: &State, ctx: WhyContext<'_>, task: &Task, response: &mu
     } else if response.reasons.is_empty() {
         "it is about to be placed".to_owned()
     } else {
-        let reasons: Vec<String> = response
-            .reasons
-            .iter()
-            .map(|reason| {
-                let nodes = if reason.nodes == 1 { "node" } else { "nodes" };
-                format!("{} {nodes}: {}", reason.nodes, reason.reason)
-            })
-            .collect();
         let summary = match response.nodes_total {
             1 => "the only node cannot run it now".to_owned(),
             total => format!("none of the {total} nodes can run it now"),
         };
-        format!("{summary}. {}", reasons.join("; "))
+        format!("{summary}. {}", list_reasons(&explanation.reasons, &hidden_tasks))
     };
 
     if let Some(waiting) = queue.iter().find(|it| it.key == task.key && response.position > 0) {
