@@ -150,6 +150,8 @@ fn stage_of_thousands_of_tasks_is_summarized_paged_and_filtered() {
     ui.wait_for_texts("tbody tr:first-child a", &["cell[1999]"]);
     ui.click_text(".table-foot button", "Next");
     ui.wait_for_text("51–100 of 2,000");
+    ui.click_text("th button", "State");
+    ui.wait_until("document.querySelector('.table-foot').innerText.startsWith('1–50 of')");
     ui.fill("input[type=search]", "cell[1234]");
     ui.wait_for_texts("tbody a", &["cell[1234]"]);
     ui.assert_harmless();

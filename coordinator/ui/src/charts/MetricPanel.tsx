@@ -2,6 +2,7 @@
 
 import { useMemo } from "preact/hooks";
 import { Icon } from "../components/Icon";
+import { useShortList } from "../components/ShortList";
 import { formatBytes, formatNumber, formatPercent } from "../format";
 import { setParams } from "../router";
 import { seriesColor } from "../theme";
@@ -9,7 +10,6 @@ import type { Range } from "./axes";
 import { LineChart } from "./LineChart";
 import { curvePoints, legendLabel, type Panel, type XAxis } from "./panels";
 
-const BARS_MAX = 100;
 /** Among several curves, the labels of more markers would cover each other. */
 const RESUME_MARKERS_MAX = 2;
 const X_KINDS = { step: "integer", elapsed: "duration", time: "time" } as const;
@@ -77,18 +77,20 @@ export function MetricPanel({ panel, settings, height }: { panel: Panel; setting
 
 /** Compares a metric that several tasks or runs report once. */
 export function BarPanel({ panel, highlight }: { panel: Panel; highlight: string | undefined }) {
-  const bars = panel.curves.slice(0, BARS_MAX).map((one) => ({ ...one, value: one.curve.last?.value ?? NaN }));
+  const bars = panel.curves.map((one) => ({ ...one, value: one.curve.last?.value ?? NaN }));
   const finite = bars.map(({ value }) => value).filter(Number.isFinite);
   const [low, high] = [Math.min(0, ...finite), Math.max(0, ...finite)];
+  const median = [...finite].sort((a, b) => a - b)[finite.length >> 1] ?? 0;
+  const { shown, more } = useShortList(bars, ({ value }) => (Number.isFinite(value) ? -Math.abs(value - median) : -Number.MAX_VALUE));
   const percent = (length: number) => `${Number.isFinite(length) ? (100 * length) / (high - low || 1) : 0}%`;
   return (
     <section class="card panel">
       <div class="panel-head">
         <h3 class="truncate" title={panel.name}>{panel.name}</h3>
-        {panel.curves.length > BARS_MAX && <span class="muted small">first {BARS_MAX} of {panel.curves.length}</span>}
+        {more && <span class="muted small nowrap">farthest from the median first</span>}
       </div>
       <div class="bars">
-        {bars.map(({ label, value, colorIndex, target }, index) => (
+        {shown.map(({ label, value, colorIndex, target }, index) => (
           <div key={index} class={highlight === undefined || highlight === target ? undefined : "dimmed"}>
             <span class="truncate muted" title={label}>{label}</span>
             <span class="bar-track">
@@ -98,6 +100,7 @@ export function BarPanel({ panel, highlight }: { panel: Panel; highlight: string
           </div>
         ))}
       </div>
+      {more}
     </section>
   );
 }

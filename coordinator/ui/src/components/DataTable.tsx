@@ -1,5 +1,5 @@
 import type { ComponentChildren } from "preact";
-import { useParam } from "../router";
+import { setParams, useParam } from "../router";
 import { Icon } from "./Icon";
 import { sortRows, type SortValue } from "./sorting";
 
@@ -33,13 +33,14 @@ interface DataTableProps<T> {
 
 /** A table. `j` and `k` move through the first links of its rows. */
 export function DataTable<T>({ label, columns, rows, rowKey, rowClass, onRowHover, empty, sortParam = "sort" }: DataTableProps<T>) {
-  const [order, setOrder] = useParam(sortParam);
+  const [order] = useParam(sortParam);
   if (rows.length === 0 && empty) return <>{empty}</>;
   const isDescending = order.startsWith("-");
   const sorted = columns.find(({ key, sort }) => sort && key === order.slice(Number(isDescending)));
   const shown = typeof sorted?.sort === "function" ? sortRows(rows, sorted.sort, isDescending) : rows;
   const classOf = (column: Column<T>) => [column.numeric && "numeric", column.wide && "wide", column.class].filter(Boolean).join(" ") || undefined;
-  const cycle = (column: Column<T>) => setOrder(column !== sorted ? column.key : isDescending ? "" : `-${column.key}`);
+  // Another order starts on its first page.
+  const cycle = (column: Column<T>) => setParams({ [sortParam]: column !== sorted ? column.key : isDescending ? undefined : `-${column.key}`, page: undefined });
   return (
     <div class="table-scroll">
       <table class="table" aria-label={label}>

@@ -1,4 +1,10 @@
-/** Shows a message of the coordinator, with its line breaks, and with what is in backticks as code. */
+import { formatTime } from "../format";
+
+function localizeTimes(text: string): string {
+  return text.replace(/\d{4}-\d\d-\d\dT\d\d:\d\d:[\d.]+Z/g, (time) => (Date.parse(time) ? formatTime(Date.parse(time)) : time));
+}
+
+/** Shows a message of the coordinator, with its line breaks, what is in backticks as code, and its times in the local time zone. */
 export function Message({ text }: { text: string }) {
-  return <span class="message">{text.split(/`([^`\n]+)`/).map((part, index) => (index % 2 ? <code key={index}>{part}</code> : part))}</span>;
+  return <span class="message">{text.split(/`([^`\n]+)`/).map((part, index) => (index % 2 ? <code key={index}>{part}</code> : localizeTimes(part)))}</span>;
 }

@@ -1,45 +1,33 @@
 // The waiting tasks of all projects in scheduling order, each with the scheduler's reason.
 
-import { rpc, useQuery, type QueueEntry, type QueueReservation, type QueueResponse, type WhyResponse } from "../../api";
-import { Card, Chip, DataTable, Elapsed, EmptyState, Notice, StateBadge, type Column } from "../../components";
+import type { QueueEntry, QueueReservation, QueueResponse } from "../../api";
+import { Card, Chip, DataTable, Elapsed, EmptyState, Message, Notice, StateBadge, type Column } from "../../components";
 import { formatCount, formatDuration, plural } from "../../format";
 import { links, runOf, useParam } from "../../router";
 import { describeRequest } from "./gpus";
 import { OTHER_PROJECTS, ProjectLink } from "./ProjectLink";
 
 const ENTRIES_SHOWN = 100;
-/** The number of entries whose reason is requested. Each request runs the scheduler's placement. */
-const ENTRIES_EXPLAINED = 15;
 
 const idOf = (entry: QueueEntry) => `${entry.project}/${entry.task}`;
 
-async function loadReasons(entries: QueueEntry[], signal: AbortSignal): Promise<Map<string, WhyResponse | Error>> {
-  const reasons = new Map<string, WhyResponse | Error>();
-  for (const entry of entries) {
-    reasons.set(idOf(entry), await rpc("Runs/Why", { project: entry.project, target: entry.task }, signal).catch((error: Error) => error));
-  }
-  return reasons;
-}
-
 export function Queue({ queue }: { queue: QueueResponse }) {
   const [extent, setExtent] = useParam("entries");
-  const explained = queue.items.filter((it) => !it.hidden && it.status !== "starting").slice(0, ENTRIES_EXPLAINED);
-  const options = { intervalMs: 10_000, keepPrevious: true };
-  const reasons = useQuery(["queue-reasons", explained.map(idOf)], (signal) => loadReasons(explained, signal), options).data;
   const columns: Column<QueueEntry>[] = [
     { key: "position", title: "Position", numeric: true, class: "muted", render: (it) => (it.last_position > it.position ? `${it.position}–${it.last_position}` : it.position || "") },
-    { key: "task", title: "Task", render: (it) => <QueuedTask entry={it} /> },
+    { key: "task", title: "Task", class: "queue-task", render: (it) => <QueuedTask entry={it} /> },
     { key: "owner", title: "Owner", render: (it) => !it.hidden && <>{it.user} <span class="muted">in {it.project}</span></> },
     { key: "needs", title: "Needs", render: (it) => <>{describeRequest(it)} {it.priority && it.priority !== "normal" && <Chip>{it.priority}</Chip>}</> },
     { key: "waited", title: "Waited", numeric: true, render: (it) => <Elapsed startedMs={it.queued_at_ms} endedMs={0} /> },
     { key: "status", title: "Status", render: (it) => <StateBadge state={it.status} tone={it.status === "reserved" ? "busy" : undefined} /> },
-    { key: "reason", title: "Why it waits", wide: true, render: (it) => <Reason why={reasons?.get(idOf(it))} /> },
+    { key: "reason", title: "Why it waits", wide: true, render: (it) => <Message text={it.reason} /> },
   ];
   const rows = (extent === "all" ? queue.items : queue.items.slice(0, ENTRIES_SHOWN)).map((entry, at) => ({ ...entry, key: entry.hidden ? at : idOf(entry) }));
   const empty = <EmptyState title="No task is waiting">Tasks appear here, in the order in which they will start, when they do not fit on the fleet.</EmptyState>;
   return (
     <>
       {queue.reservations.map((it, at) => <Notice key={at} tone="busy">{describeReservation(it)}</Notice>)}
+      {queue.pool_notes.map((note) => <Notice key={note} tone="idle"><Message text={note} /></Notice>)}
       <Card flush class="queue">
         <DataTable<(typeof rows)[number]> label="Queue" columns={columns} rows={rows} rowKey={(it) => it.key} empty={empty} />
         {(rows.length < queue.items.length || queue.tasks_omitted > 0) && (
@@ -55,23 +43,11 @@ export function Queue({ queue }: { queue: QueueResponse }) {
 
 function QueuedTask({ entry: { hidden, project, task, tasks } }: { entry: QueueEntry }) {
   const [deployment, revision] = runOf(task).split("@");
-  const to = revision ? links.deployment(deployment, { revision }) : links.run(runOf(task));
+  const to = revision ? links.deployment(deployment, { revision }) : links.run(runOf(task), { task });
   return (
     <>
       {hidden ? <span class="muted">{OTHER_PROJECTS}</span> : <ProjectLink project={project} to={to}><b>{task}</b></ProjectLink>}
       {tasks > 1 && <span class="muted"> and {formatCount(tasks - 1)} more</span>}
-    </>
-  );
-}
-
-function Reason({ why }: { why: WhyResponse | Error | undefined }) {
-  if (!why) return null;
-  if (why instanceof Error) return <span class="muted">unknown: {why.message}</span>;
-  return (
-    <>
-      {why.sentence}
-      {why.reasons.map(({ nodes, reason }) => !why.sentence.includes(reason) && <div key={reason} class="muted small">{plural(nodes, "node")}: {reason}</div>)}
-      {why.cheapest_change && <div class="muted small">Would help: {why.cheapest_change}</div>}
     </>
   );
 }

@@ -3,13 +3,12 @@
 import type { ComponentChildren } from "preact";
 import { useRpc, type ExperimentRun, type Output, type Run, type Task } from "../../api";
 import { FileBrowser } from "../../artifacts/FileBrowser";
-import { Card, Chip, CliCommand, EmptyState, ErrorBox, Icon, Loading, Notice, type IconName } from "../../components";
+import { Card, Chip, CliCommand, EmptyState, ErrorBox, Icon, Loading, Message, Notice, type IconName } from "../../components";
 import { formatBytes, formatCount, plural } from "../../format";
 import { hrefWith, links, useParam } from "../../router";
-import { Message } from "./Explanation";
 import { describeKeptSize, downloadArguments, keptEntries, type KeptEntry } from "./keptFiles";
 import { SideList, type SideListItem } from "./SideList";
-import { allTasks, isFinal, shortKey, taskName } from "./tasks";
+import { allTasks, isFinal, rankTasks, shortKey, taskName } from "./tasks";
 
 export const CODE_SOURCE = "code";
 
@@ -19,6 +18,7 @@ interface ArtifactSource {
   detail: string;
   icon: IconName;
   isPartial?: boolean;
+  rank?: number;
   render: () => ComponentChildren;
 }
 
@@ -30,15 +30,17 @@ export function ArtifactsTab({ run }: { run: Run }) {
   const [wanted] = useParam("source");
   const tracked = useRpc("Experiments/CompareRuns", { targets: [run.name], summary_only: true }, { intervalMs: isFinal(run) ? 0 : 10_000 });
   const tasks = allTasks(run);
-  const results = [
-    ...tasks.flatMap((task) => task.outputs.map((output) => fromOutput(task, output))),
-    ...tasks.flatMap((task) => keptEntries(task).map((entry) => fromKept(task, entry))),
+  const ranks = rankTasks(run);
+  const results: ArtifactSource[] = [
+    ...tasks.flatMap((task) => task.outputs.map((output) => ({ ...fromOutput(task, output), rank: ranks.get(task) }))),
+    ...tasks.flatMap((task) => keptEntries(task).map((entry) => ({ ...fromKept(task, entry), rank: ranks.get(task) }))),
     ...(tracked.data?.items[0]?.mlflow_runs ?? []).map(fromMlflowRun),
   ];
   const sources = run.code_root ? [...results, fromCode(run)] : results;
   const current = wanted ? sources.find(({ key }) => key === wanted) : results[0];
-  const items = sources.map(({ key, name, detail, icon, isPartial }): SideListItem => ({
+  const items = sources.map(({ key, name, detail, icon, isPartial, rank }): SideListItem => ({
     key,
+    rank,
     text: `${name} ${detail}`,
     href: () => hrefWith({ source: key, path: undefined, file: undefined, view: undefined, column: undefined }),
     render: () => (
@@ -97,7 +99,8 @@ function fromKept(task: Task, entry: KeptEntry): ArtifactSource {
 function fromMlflowRun({ target, label, mlflow }: ExperimentRun): ArtifactSource {
   const key = `mlflow:${target}`;
   const render = () => <SourceFiles source={key}><a href={links.mlflow(target)}>Open the MLflow run</a></SourceFiles>;
-  return { key, name: label || target, detail: `${shortKey(mlflow?.task ?? "")} · MLflow run`, icon: "chart", render };
+  // There may be one for each shard.
+  return { key, rank: Infinity, name: label || target, detail: `${shortKey(mlflow?.task ?? "")} · MLflow run`, icon: "chart", render };
 }
 
 function fromCode({ name, code_root: root, code_expired: expired, git }: Run): ArtifactSource {
@@ -130,7 +133,7 @@ function KeptSourceFiles({ task, entry: { name, kindLabel, explanation, origin, 
 }
 
 function Expired({ name, reason }: { name: string; reason: string }) {
-  return <EmptyState title={`${name} has expired`}>Its files are no longer kept: {reason}</EmptyState>;
+  return <EmptyState title={`${name} has expired`}>Its files are no longer kept: <Message text={reason} /></EmptyState>;
 }
 
 /** `children` are shown below the files. */

@@ -2,10 +2,9 @@
 
 import type { ComponentChildren } from "preact";
 import type { Task } from "../../api";
-import { Card, Chip, Facts } from "../../components";
+import { Card, Chip, Facts, Message } from "../../components";
 import { formatCount, formatPercent, plural } from "../../format";
 import { barPairs, parseDrift, type ColumnComparison, type DriftReport, type TableComparison } from "./drift";
-import { Message } from "./Explanation";
 import { taskName } from "./tasks";
 
 const CARDS_SHOWN = 3;

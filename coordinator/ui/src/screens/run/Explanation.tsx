@@ -1,14 +1,13 @@
 // Says why a task failed or waits, or what it is doing, as `runyard why` does.
 
 import { useRpc, type ResourceHolder, type Run, type WhyResponse } from "../../api";
-import { Facts, StateIcon, toneOf } from "../../components";
-import { formatBytes, formatCount, formatTime, plural } from "../../format";
+import { Facts, Message, StateIcon, toneOf } from "../../components";
+import { formatBytes, formatCount, plural } from "../../format";
 import { FailureLog, LogTail } from "../../logs/LogTail";
 import { links } from "../../router";
 import { currentProject } from "../../session";
 import { canRetry, RetryButton } from "./Actions";
-import type { Finding } from "./findings";
-import { attemptNumber, defaultWorker, hasFailed, isFinal, taskName } from "./tasks";
+import { attemptNumber, defaultWorker, hasFailed, isFinal, taskName, type ExplainedTasks } from "./tasks";
 
 const START_LINES = 12;
 const PROGRESS_LINES = 4;
@@ -19,13 +18,9 @@ const VERBS: Record<string, string> = {
   unknown: "is on a node that is not responding",
 };
 
-/** Shows a message of the coordinator, with its `quoted` parts as code and its times in the local time zone. */
-export function Message({ text }: { text: string }) {
-  const localize = (part: string) => part.replace(/\d{4}-\d\d-\d\dT\d\d:\d\d:[\d.]+Z/g, (time) => (Date.parse(time) ? formatTime(Date.parse(time)) : time));
-  return <span class="run-message">{text.split(/`([^`\n]+)`/).map((part, index) => (index % 2 === 1 ? <code>{part}</code> : localize(part)))}</span>;
-}
+export { Message };
 
-export function Explanation({ run, finding: { target, stage, task, alike } }: { run: Run; finding: Finding }) {
+export function Explanation({ run, group: { target, stage, task, alike } }: { run: Run; group: ExplainedTasks }) {
   const subject = task ?? stage;
   const { state } = subject;
   const { data, error } = useRpc("Runs/Why", { target }, { intervalMs: isFinal(subject) ? 0 : undefined });
@@ -42,7 +37,7 @@ export function Explanation({ run, finding: { target, stage, task, alike } }: { 
         <StateIcon state={state} />
         <h2 class="grow">
           <a href={links.run(run.name, task ? { task: target } : { stage: stage.name })}>{task ? taskName(task) : stage.name}</a> {VERBS[state] ?? `is ${state}`}
-          {alike > 0 && <a class="run-alike" href={links.run(run.name, { stage: stage.name, state: task?.trial || state })}>and {formatCount(alike)} more like it</a>}
+          {alike > 0 && <a class="run-alike" href={links.run(run.name, { stage: stage.name, state: task?.trial || state, filter: task?.exception })}>and {formatCount(alike)} more like it</a>}
         </h2>
         {stage.sweep && <a class="button" href={links.sweep(`${run.name}/${stage.name}`)}>Open the sweep</a>}
         {stage.kind === "deploy" && <a class="button" href={links.deployment()}>Deployments</a>}
@@ -50,10 +45,10 @@ export function Explanation({ run, finding: { target, stage, task, alike } }: { 
         {hasFailed(subject) && canRetry(run) && !stage.name.includes(".") && <RetryButton run={run} stage={stage.name} />}
       </div>
       {sentence && <p><Message text={sentence} /></p>}
-      {error && <p class="muted">No further explanation is available: {error.message}</p>}
+      {error && <p class="muted">No further explanation is available: <Message text={error.message} /></p>}
       {why && <WaitDetails why={why} />}
       {hasFailed(subject) ? why && <FailureLog why={why} /> : worker && <LogTail worker={worker} count={task?.starting_server ? START_LINES : PROGRESS_LINES} />}
-      {earlier && <p class="muted">Attempt <a href={links.logs(earlier.key)}>{attemptNumber(earlier)}</a> did not succeed: {earlier.reason || earlier.outcome}</p>}
+      {earlier && <p class="muted">Attempt <a href={links.logs(earlier.key)}>{attemptNumber(earlier)}</a> did not succeed: <Message text={earlier.reason || earlier.outcome} /></p>}
     </section>
   );
 }

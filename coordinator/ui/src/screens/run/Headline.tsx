@@ -5,7 +5,7 @@ import { formatDuration } from "../../format";
 import { links } from "../../router";
 import { describeTrigger, forgeLinks } from "./origin";
 import { RunTags } from "./RunTags";
-import { sortedEntries } from "./tasks";
+import { runTimes, sortedEntries } from "./tasks";
 import { formatMoney } from "./usage";
 
 function ForgeLink({ url, children }: { url: string | undefined; children: ComponentChildren }) {
@@ -17,6 +17,7 @@ export function Headline({ run }: { run: Run }) {
   const { git, trigger } = run;
   const forge = forgeLinks(git, trigger?.pull_request ?? 0);
   const cost = formatMoney(run.cost_micros);
+  const times = runTimes(run);
   const params = sortedEntries(run.params).map(([name, value]) => `${name}=${value}`).join(" ");
   return (
     <>
@@ -37,7 +38,7 @@ export function Headline({ run }: { run: Run }) {
         {run.reuses && <li>reuses results of <a href={links.run(run.reuses)}>{run.reuses}</a></li>}
         {run.resumed_from && <li>resumed from <a href={links.run(run.resumed_from)}>{run.resumed_from}</a></li>}
         <li>by {run.principal}, <Age ms={run.created_ms} /></li>
-        {run.started_ms > 0 && run.ended_ms !== run.started_ms && <li><Icon name="clock" /> <Elapsed startedMs={run.started_ms} endedMs={run.ended_ms} /></li>}
+        {times.startedMs > 0 && times.endedMs !== times.startedMs && <li class="run-duration"><Icon name="clock" /> <Elapsed {...times} /></li>}
         {run.device_ms > 0 && <li>{formatDuration(run.device_ms)} of GPU time</li>}
         {cost && <li>{cost}</li>}
         {params && <li class="truncate grow run-params" title={params}><code>{params}</code></li>}

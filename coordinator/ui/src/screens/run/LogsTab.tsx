@@ -8,7 +8,7 @@ import { RetryFollower } from "../../logs/retry";
 import { hrefWith, links, navigate, setParams, useParam } from "../../router";
 import { Message } from "./Explanation";
 import { SideList, type SideListItem } from "./SideList";
-import { allTasks, attemptNumber, attemptState, defaultLogTask, defaultWorker, findByKey, isFinal, shortKey, taskName, taskState, type TaskSelection } from "./tasks";
+import { allTasks, attemptNumber, attemptState, defaultLogTask, defaultWorker, findByKey, isFinal, rankTasks, shortKey, taskName, taskState, type TaskSelection } from "./tasks";
 
 function hrefOf(key: string): string {
   return hrefWith({ task: key, line: undefined });
@@ -17,8 +17,9 @@ function hrefOf(key: string): string {
 export function LogsTab({ run }: { run: Run }) {
   const [key] = useParam("task");
   const selection = useSelection(run, key);
-  const items = allTasks(run).map((task): SideListItem => ({
+  const items = [...rankTasks(run)].map(([task, rank]): SideListItem => ({
     key: task.key,
+    rank,
     text: `${taskName(task)} ${taskState(task)}`,
     href: () => hrefOf(task.key),
     render: () => (

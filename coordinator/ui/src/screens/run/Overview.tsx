@@ -2,25 +2,24 @@
 
 import { useRpc, type Run, type Stage } from "../../api";
 import { Markdown } from "../../artifacts/Markdown";
-import { Card, CliCommand, Facts, Notice } from "../../components";
-import { formatCount, formatNumber } from "../../format";
+import { Card, CliCommand, Facts, Message, Notice } from "../../components";
+import { formatCount, formatNumber, plural } from "../../format";
 import { links, useParam } from "../../router";
 import { useStore } from "../../store";
 import { GateSummary } from "../gate";
 import { ApprovalRequest } from "./Actions";
 import { DriftCards } from "./DriftCards";
-import { Explanation, Message } from "./Explanation";
-import { findActivity, findFailures, findWarnings, type Finding } from "./findings";
+import { Explanation } from "./Explanation";
 import { KeyCurves } from "./KeyCurves";
 import { PipelineGraph } from "./PipelineGraph";
 import { RunFacts } from "./RunFacts";
 import { StageApprovalRequest } from "./StageApproval";
 import { startWarnings } from "./startWarnings";
 import { TaskDetails } from "./TaskDetails";
-import { findByKey, hasFailed, isFinal, taskName } from "./tasks";
+import { findByKey, groupsOfKind, hasFailed, isFinal, taskName, type ExplainedTasks } from "./tasks";
 import { TaskTable } from "./TaskTable";
 
-const FINDINGS_SHOWN = 3;
+const GROUPS_SHOWN = 3;
 const SUMMARIES_SHOWN = 8;
 
 export function Overview({ run }: { run: Run }) {
@@ -32,15 +31,15 @@ export function Overview({ run }: { run: Run }) {
   // A stage with one task is that task.
   const task = selection?.task ?? (stage?.tasks.length === 1 && !stage.sweep ? stage.tasks[0] : undefined);
   const taskStage = selection?.stage ?? stage;
-  const failures = findFailures(run);
-  const needsExplanation = task && (!isFinal(task) || (hasFailed(task) && !failures.slice(0, FINDINGS_SHOWN).some((finding) => finding.task === task)));
+  const failures = groupsOfKind(run, "failure");
+  const needsExplanation = task && (!isFinal(task) || (hasFailed(task) && !failures.slice(0, GROUPS_SHOWN).some((group) => group.task === task)));
   const gates = run.stages.flatMap(({ kind, tasks }) => (kind === "gate" ? tasks.filter(({ state }) => state === "succeeded" || state === "running") : []));
   return (
     <div class="stack">
       <ApprovalRequest run={run} />
       {run.stages.map((it) => <StageApprovalRequest key={it.name} run={run} stage={it} />)}
       <RunNotices run={run} />
-      <Explanations run={run} findings={failures} />
+      <Explanations run={run} groups={failures} />
       {run.reuse_command && (
         <Card class="run-resume">
           <div class="row">To run your current code on the results of the stages that succeeded: <CliCommand line={run.reuse_command} /></div>
@@ -56,9 +55,9 @@ export function Overview({ run }: { run: Run }) {
       <div class="run-columns">
         <div class="stack">
           {task && taskStage && <TaskDetails key={task.key} run={run} stage={taskStage} task={task} />}
-          {needsExplanation && taskStage && <Explanations run={run} findings={[{ target: task.key, stage: taskStage, task, alike: 0 }]} />}
+          {needsExplanation && taskStage && <Explanations run={run} groups={[{ target: task.key, stage: taskStage, task, alike: 0 }]} />}
           <DriftCards tasks={shownStages.flatMap(({ tasks }) => tasks)} selected={task} />
-          {!task && !stage && <Explanations run={run} findings={findActivity(run)} />}
+          {!task && !stage && <Explanations run={run} groups={groupsOfKind(run, "wait", "progress")} />}
           {shownStages.map((shown) => <SweepCard key={shown.name} run={run} stage={shown} />)}
           {!task && !stage && <KeyCurves run={run} />}
           {(!task || !stage || stage.tasks.length > 1 || stage.sweep) && <TaskTable run={run} stage={stage} selected={task} />}
@@ -74,39 +73,52 @@ function RunNotices({ run }: { run: Run }) {
   const lastStart = useStore(startWarnings);
   const responseWarnings = lastStart.run === run.name ? lastStart.warnings : [];
   const warnings = new Set([...responseWarnings, ...run.start_warnings, ...(run.trigger?.warnings ?? []), ...run.alias_warnings]);
+  const warned = groupsOfKind(run, "warning");
 
   return (
     <>
-      {run.state === "cancelled" && <Notice tone="idle"><b>This run was {run.outcome || "cancelled"}.</b> {run.reason}</Notice>}
+      {run.state === "cancelled" && <Notice tone="idle"><b>This run was {run.outcome || "cancelled"}.</b> <Message text={run.reason} /></Notice>}
       {run.waiting_for && !run.trigger?.awaits_approval && <Notice tone="idle">Waiting for <Message text={run.waiting_for} /></Notice>}
       {[...warnings].map((warning) => <Notice key={warning}><Message text={warning} /></Notice>)}
-      {findWarnings(run).slice(0, FINDINGS_SHOWN).map(({ target, task, alike }) => task && (
+      {warned.slice(0, GROUPS_SHOWN).map(({ target, task, alike }) => task && (
         <Notice key={target}>
           <a href={links.run(run.name, { task: target })}>{taskName(task)}</a>{alike > 0 && ` and ${formatCount(alike)} more`}: <Message text={task.warning} />
         </Notice>
       ))}
+      <OmittedTasks run={run} groups={warned} />
     </>
   );
 }
 
-function Explanations({ run, findings }: { run: Run; findings: Finding[] }) {
-  const omitted = findings.slice(FINDINGS_SHOWN).reduce((sum, { alike }) => sum + alike + 1, 0);
+/** Names the tasks of the groups that are not shown. */
+function OmittedTasks({ run, groups }: { run: Run; groups: ExplainedTasks[] }) {
+  const omitted = groups.slice(GROUPS_SHOWN);
+  const stages = [...new Set(omitted.map(({ stage }) => stage.name))];
+  return omitted.length === 0 ? null : (
+    <p class="muted">
+      And {plural(omitted.reduce((sum, { alike }) => sum + alike + 1, 0), "more task")}, in{" "}
+      {stages.map((stage, index) => <span key={stage}>{index > 0 && ", "}<a href={links.run(run.name, { stage })}>{stage}</a></span>)}.
+    </p>
+  );
+}
+
+function Explanations({ run, groups }: { run: Run; groups: ExplainedTasks[] }) {
   return (
     <>
-      {findings.slice(0, FINDINGS_SHOWN).map((finding) => {
-        const View = finding.stage.kind === "gate" && hasFailed(finding.stage) ? GateFailure : Explanation;
-        return <View key={`${finding.target} ${finding.task?.state} ${finding.task?.ended_ms}`} run={run} finding={finding} />;
+      {groups.slice(0, GROUPS_SHOWN).map((group) => {
+        const View = group.stage.kind === "gate" && hasFailed(group.stage) ? GateFailure : Explanation;
+        return <View key={`${group.target} ${group.task?.state} ${group.task?.ended_ms}`} run={run} group={group} />;
       })}
-      {omitted > 0 && <p class="muted">And {formatCount(omitted)} more. Choose a task below to see its explanation.</p>}
+      <OmittedTasks run={run} groups={groups} />
     </>
   );
 }
 
 /** A gate fails either by its verdict, or before it has one. */
-function GateFailure({ run, finding }: { run: Run; finding: Finding }) {
-  const { data, isLoading } = useRpc("Models/GetGate", { target: finding.target }, { intervalMs: 0 });
-  if (data?.verdict) return <GateSummary task={finding.target} state={finding.stage.state} />;
-  return isLoading ? null : <Explanation run={run} finding={finding} />;
+function GateFailure({ run, group }: { run: Run; group: ExplainedTasks }) {
+  const { data, isLoading } = useRpc("Models/GetGate", { target: group.target }, { intervalMs: 0 });
+  if (data?.verdict) return <GateSummary task={group.target} state={group.stage.state} />;
+  return isLoading ? null : <Explanation run={run} group={group} />;
 }
 
 function SweepCard({ run, stage: { name, sweep, tasks } }: { run: Run; stage: Stage }) {

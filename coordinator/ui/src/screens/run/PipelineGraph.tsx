@@ -2,7 +2,7 @@ import type { Run, Stage } from "../../api";
 import { Card, Chip, DirectedGraph, Elapsed, Icon, toneOf, type GraphNode } from "../../components";
 import { formatCount, formatNumber, plural } from "../../format";
 import { links } from "../../router";
-import { allTasks, countStates, directParents, isFinal, stageState, stageTimes } from "./tasks";
+import { allTasks, describeCounts, directParents, isFinal, stageState, stageTimes } from "./tasks";
 
 /** One node per stage, whatever its number of tasks. A node selects its stage, or clears the selection. */
 export function PipelineGraph({ run, selected }: { run: Run; selected: string | undefined }) {
@@ -42,14 +42,13 @@ function StageProgress({ stage }: { stage: Stage }) {
     const hasRun = times.startedMs > 0 && (isFinal(stage) || state === "running");
     return <>{state.replace("_", " for ")}{hasRun && <> · <Elapsed {...times} /></>}</>;
   }
-  const finished = tasks.filter(isFinal).length;
-  const counts = countStates(tasks);
+  const counts = describeCounts(stage);
   return (
-    <span title={counts.map(([state, count]) => `${formatCount(count)} ${state}`).join(", ")}>
-      {sweep ? describeSweep(stage) : <>{formatCount(finished)}/{plural(tasks.length, "task")}{times.startedMs > 0 && <> · <Elapsed {...times} /></>}</>}
+    <span title={counts}>
+      {sweep ? describeSweep(stage) : <>{counts}{times.startedMs > 0 && <> · <Elapsed {...times} /></>}</>}
       <span class="run-progress">
-        {counts.sort(([a], [b]) => TONE_ORDER.indexOf(toneOf(a)) - TONE_ORDER.indexOf(toneOf(b))).map(([state, count]) => (
-          <span key={state} class={`tone-${toneOf(state)}`} style={{ flexGrow: count }} />
+        {[...stage.task_counts].sort((a, b) => TONE_ORDER.indexOf(toneOf(a.state)) - TONE_ORDER.indexOf(toneOf(b.state))).map((count) => (
+          <span key={count.state} class={`tone-${toneOf(count.state)}`} style={{ flexGrow: count.tasks }} />
         ))}
       </span>
     </span>

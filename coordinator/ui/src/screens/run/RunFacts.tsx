@@ -2,11 +2,10 @@
 
 import type { ComponentChildren } from "preact";
 import type { Run } from "../../api";
-import { Card, CopyButton, Facts } from "../../components";
+import { Card, CopyButton, Facts, Message } from "../../components";
 import { formatDuration, formatTime } from "../../format";
 import { links } from "../../router";
 import { CODE_SOURCE } from "./ArtifactsTab";
-import { Message } from "./Explanation";
 import { describeTrigger } from "./origin";
 import { decisionFacts } from "./StageApproval";
 import { sortedEntries } from "./tasks";
@@ -15,7 +14,7 @@ import { formatEnergy, formatMoney } from "./usage";
 /** Links the first `model://NAME@N` or `dataset://NAME@N` in a text. */
 function RegistryText({ text, version }: { text: string; version?: number }) {
   const match = /(model|dataset):\/\/([\w.-]+)(?:@([\w.-]+))?/.exec(text);
-  if (!match) return <>{text}</>;
+  if (!match) return <Message text={text} />;
   const [whole, kind, name, selector] = match;
   const href = (kind === "model" ? links.model : links.dataset)(name, { version: version ?? selector });
   return <>{text.slice(0, match.index)}<a href={href}>{whole}</a>{text.slice(match.index + whole.length)}</>;
@@ -41,7 +40,7 @@ export function RunFacts({ run }: { run: Run }) {
       <Card title="Details">
         <Facts
           items={[
-            ["Reason", run.reason_label || run.reason],
+            ["Reason", run.reason && <Message text={run.reason_label || run.reason} />],
             ["Submitted", formatTime(run.created_ms)],
             ["Ended", run.ended_ms > 0 && formatTime(run.ended_ms)],
             ["Trigger", trigger ? describeTrigger(trigger) : "manual"],

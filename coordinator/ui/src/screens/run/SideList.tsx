@@ -1,10 +1,9 @@
 import type { ComponentChildren } from "preact";
 import { SearchInput } from "../../components";
-import { formatCount } from "../../format";
+import { useShortList } from "../../components/ShortList";
 import { useParam } from "../../router";
 import "../../artifacts/artifacts.css";
 
-const ITEMS_MAX = 200;
 /** A shorter list has no filter. */
 const FILTERED_MIN = 15;
 
@@ -12,6 +11,8 @@ export interface SideListItem {
   key: string;
   /** What the filter searches. */
   text: string;
+  /** A list that is too long to show at once starts with the lowest ranks. The default is 0. */
+  rank?: number;
   href: () => string;
   render: () => ComponentChildren;
 }
@@ -22,14 +23,14 @@ export function SideList({ label, items, current }: { label: string; items: Side
   const hasFilter = items.length >= FILTERED_MIN;
   const wanted = hasFilter ? filter.trim().toLowerCase() : "";
   const matching = items.filter(({ text }) => text.toLowerCase().includes(wanted));
-  const shown = matching.filter(({ key }, index) => index < ITEMS_MAX || key === current);
+  const { shown, more } = useShortList(matching, ({ rank = 0 }) => rank, ({ key }) => key === current);
   return (
     <div class="run-side">
       <div class="file-head">{hasFilter ? <SearchInput label={`Filter ${label.toLowerCase()}`} value={filter} onChange={setFilter} /> : <b>{label}</b>}</div>
       <nav class="item-list" aria-label={label}>
         {shown.map(({ key, href, render }) => <a key={key} href={href()} aria-current={key === current ? "true" : undefined}>{render()}</a>)}
         {matching.length === 0 && <p class="file-note">Nothing matches.</p>}
-        {matching.length > shown.length && <p class="file-note">{formatCount(matching.length - shown.length)} more; use the filter.</p>}
+        {more}
       </nav>
     </div>
   );

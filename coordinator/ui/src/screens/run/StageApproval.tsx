@@ -1,10 +1,9 @@
 // The approval of a stage that its `approval:` or the release policy asks for.
 
 import { rpc, type Run, type Stage, type StageApproval } from "../../api";
-import { ActionButton, Notice } from "../../components";
+import { ActionButton, Message, Notice } from "../../components";
 import { formatTime } from "../../format";
 import type { Role } from "../../session";
-import { Message } from "./Explanation";
 
 /** Asks for a decision while the stage waits for one. */
 export function StageApprovalRequest({ run, stage: { name, approval } }: { run: Run; stage: Stage }) {

@@ -3,11 +3,10 @@
 import { useLayoutEffect, useRef } from "preact/hooks";
 import type { Attempt, Checkpoint, Run, Stage, Task, Worker } from "../../api";
 import { Markdown } from "../../artifacts/Markdown";
-import { Age, Card, Chip, Elapsed, Facts, Icon, StateBadge } from "../../components";
+import { Age, Card, Chip, Elapsed, Facts, Icon, Message, StateBadge } from "../../components";
 import { formatBytes, formatCount, formatDuration, formatNumber, plural } from "../../format";
 import { hrefWith, links, runOf } from "../../router";
 import { outputSource } from "./ArtifactsTab";
-import { Message } from "./Explanation";
 import { describeKeptSize, keptEntries } from "./keptFiles";
 import { attemptNumber, attemptState, shortKey, sortedEntries, taskName, taskState } from "./tasks";
 import { formatMoney } from "./usage";
@@ -42,8 +41,9 @@ export function TaskDetails({ run, stage, task }: { run: Run; stage: Stage; task
           <Facts
             items={[
               ["Reason", task.reason && <Message text={task.reason} />],
+              ["Exception", task.exception && <code>{task.exception}</code>],
               ["Address", task.endpoint?.addresses.map((it) => <div key={it}><code>{it}</code></div>)],
-              ["Checks", task.check_result],
+              ["Checks", task.check_result && <Message text={task.check_result} />],
               ["Warning", task.warning && <span class="warn"><Message text={task.warning} /></span>],
               ["Cache", task.cache_reason && <Message text={`${task.cached ? "hit" : "miss"}: ${task.cache_reason}`} />],
               ["Cost", isOnlyTask && formatMoney(stage.cost_micros)],

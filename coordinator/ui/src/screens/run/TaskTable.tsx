@@ -2,13 +2,12 @@
 
 import { useLayoutEffect, useRef } from "preact/hooks";
 import type { Run, Stage, Task } from "../../api";
-import { Card, Chip, DataTable, Elapsed, EmptyState, SearchInput, sortRows, StateBadge, type Column } from "../../components";
+import { Card, Chip, DataTable, Elapsed, EmptyState, Message, SearchInput, sortRows, StateBadge, type Column } from "../../components";
 import { entryOf, formatCount, formatNumber, plural } from "../../format";
 import { hrefWith, links, setParams, useParam } from "../../router";
-import { Message } from "./Explanation";
 import { usePagedRows } from "./Pager";
 import { describeSweep } from "./PipelineGraph";
-import { countStates, hasFailed, matchingTasks, nodesOf, shortKey, sortedEntries, stageState, stageTimes, taskName, taskState } from "./tasks";
+import { describeCounts, hasFailed, matchingTasks, nodesOf, shortKey, sortedEntries, stageState, stageTimes, taskName, taskState } from "./tasks";
 
 /** A larger stage is one row, followed by its notable tasks. */
 const STAGE_TASKS_MAX = 8;
@@ -30,7 +29,7 @@ function stageRows(stage: Stage): TaskRow[] {
   const { tasks, sweep } = stage;
   if (tasks.length > 0 && tasks.length <= STAGE_TASKS_MAX && !sweep) return tasks.map((task) => ({ stage, task }));
   const first = (isNotable: (task: Task) => boolean) => tasks.filter(isNotable).slice(0, NOTABLE_TASKS_MAX);
-  const notable = new Set([...first((task) => task.key === sweep?.best_task), ...first(({ state }) => state === "running"), ...first(hasFailed)]);
+  const notable = new Set([...first((task) => task.key === sweep?.best_task), ...first(hasFailed), ...first(({ state }) => state === "running")]);
   return [{ stage }, ...[...notable].map((task) => ({ stage, task }))];
 }
 
@@ -67,17 +66,18 @@ function StageTasks({ run, stage, selected }: { run: Run; stage: Stage; selected
     }),
     { key: "details", title: "Details", wide: true, render: ({ task }) => task && <TaskNotes stage={stage} task={task} /> },
   ];
-  const matching = stage.tasks.filter(matchingTasks(filter)).filter((task) => !state || taskState(task) === state).map((task) => ({ stage, task }));
+  const matching = stage.tasks.filter(matchingTasks(filter)).filter((task) => !state || (task.trial || task.state) === state).map((task) => ({ stage, task }));
+  const failedFirst = sortRows(matching, ({ task }) => Number(!hasFailed(task)));
   // The table sorts only the page that it is given.
   const sortValue = columns.find(({ key }) => key === order.replace(/^-/, ""))?.sort;
-  const { rows, pager } = usePagedRows(typeof sortValue === "function" ? sortRows(matching, sortValue, order.startsWith("-")) : matching);
-  const counts = countStates(stage.tasks);
+  const { rows, pager } = usePagedRows(typeof sortValue === "function" ? sortRows(matching, sortValue, order.startsWith("-")) : failedFirst);
+  const counts = stage.task_counts;
   const filters = (
     <>
       <select aria-label="State" value={state} onChange={(event) => setParams({ state: event.currentTarget.value, page: undefined })}>
         <option value="">All states</option>
-        {counts.map(([name, count]) => <option key={name} value={name}>{name} ({formatCount(count)})</option>)}
-        {state && !counts.some(([name]) => name === state) && <option value={state}>{state} (0)</option>}
+        {counts.map(({ state: name, tasks }) => <option key={name} value={name}>{name} ({formatCount(tasks)})</option>)}
+        {state && !counts.some((count) => count.state === state) && <option value={state}>{state} (0)</option>}
       </select>
       <SearchInput label="Filter tasks" value={filter} onChange={(text) => setParams({ filter: text, page: undefined })} />
       <a class="button" href={links.run(run.name)}>All stages</a>
@@ -139,13 +139,12 @@ function commonColumns(run: Run): Column<TaskRow>[] {
 }
 
 function StageNotes({ stage }: { stage: Stage }) {
-  const counts = countStates(stage.tasks).map(([state, count]) => `${formatCount(count)} ${state}`).join(", ");
-  return <Message text={[stage.sweep && stage.tasks.length > 0 ? describeSweep(stage) : counts, stage.reason].filter(Boolean).join("; ")} />;
+  return <Message text={[stage.sweep && stage.tasks.length > 0 ? describeSweep(stage) : describeCounts(stage), stage.reason].filter(Boolean).join("; ")} />;
 }
 
 function TaskNotes({ stage, task }: { stage: Stage; task: Task }) {
   const last = task.attempts.at(-1);
-  const reason = task.reason || (task.state === "succeeded" ? "" : last?.reason) || "";
+  const reason = [task.reason || (task.state === "succeeded" ? "" : last?.reason), task.exception].filter(Boolean).join(": ");
   return (
     <>
       {task.key === stage.sweep?.best_task && <><Chip tone="good">best</Chip> </>}

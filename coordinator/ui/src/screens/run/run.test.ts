@@ -2,10 +2,10 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 
 import type { Attempt, Git, KeptFiles, Run, Stage, Task, Worker } from "../../api";
-import { findActivity, findFailures } from "./findings";
+import { sortRows } from "../../components/sorting";
 import { describeKeptSize, downloadArguments, keptEntries } from "./keptFiles";
 import { forgeLinks } from "./origin";
-import { defaultLogTask, directParents, findByKey, isSettled, taskState } from "./tasks";
+import { defaultLogTask, directParents, findByKey, isSettled, rankTasks, runTimes } from "./tasks";
 import { axisTicks, buildTimeline } from "./timeline";
 
 function attempt(key: string, [placed_ms, started_ms, ended_ms]: number[], outcome = ""): Attempt {
@@ -33,27 +33,23 @@ test("keys of tasks, attempts and workers are found, also in stages with a dot",
   for (const key of ["", "eval.1", "eval.champion.2", "r-2/eval"]) assert.equal(findByKey(shown, key), undefined);
 });
 
-test("failures that are alike are explained once, the earliest first, and trials not at all", () => {
-  const failed = (key: string, reason: string, ended_ms: number) => task(key, "failed", { reason, ended_ms, attempts: [attempt(`${key}.1`, [1, 2, ended_ms])] });
-  const shown = run("failed", [
-    stage("a", "failed", [failed("a[0]", "exit status 1", 9), failed("a[1]", "out of memory", 5), failed("a[2]", "exit status 1", 9)]),
-    stage("tune", "succeeded", [{ ...failed("tune[0]", "NaN", 3), trial: "failed" }]),
-  ]);
-  assert.deepEqual(findFailures(shown).map(({ target, alike }) => [target, alike]), [["r-1/a[1]", 0], ["r-1/a[0]", 1]]);
-  assert.equal(defaultLogTask(shown.stages.flatMap(({ tasks }) => tasks))?.key, "r-1/a[1]");
+test("the default log is that of the earliest failure that is no trial", () => {
+  const failed = (key: string, ended_ms: number) => task(key, "failed", { ended_ms, attempts: [attempt(`${key}.1`, [1, 2, ended_ms])] });
+  assert.equal(defaultLogTask([failed("a[0]", 9), failed("a[1]", 5), { ...failed("tune[0]", 3), trial: "failed" }])?.key, "r-1/a[1]");
 });
 
-test("activity leaves out tasks that only wait for their needs or an approver", () => {
-  const gate = task("gate", "running", { reason_kind: "awaits_approver" });
-  const shown = run("running", [
-    stage("a", "running", [task("a[0]", "running"), task("a[1]", "queued"), task("a[2]", "queued")]),
-    stage("b", "waiting", [task("b", "waiting")], { needs: ["a"] }),
-    stage("image", "waiting", [task("image", "waiting")]),
-    stage("gate", "running", [gate], { kind: "gate" }),
-    stage("ship", "waiting", [task("ship", "waiting")], { approval: { state: "waiting" } as Stage["approval"] }),
-  ]);
-  assert.equal(taskState(gate), "waiting_approval");
-  assert.deepEqual(findActivity(shown).map(({ target }) => target), ["r-1/a[1]", "r-1/a[0]", "r-1/image"]);
+test("a long list starts with the failed shard and the run's final task", () => {
+  const shards = Array.from({ length: 300 }, (_, index) => task(`a[${index}]`, index === 250 ? "failed" : "succeeded"));
+  const ranks = rankTasks(run("failed", [stage("a", "failed", shards), stage("merge", "succeeded", [task("merge", "succeeded")])]));
+  assert.deepEqual(sortRows([...ranks], ([, rank]) => rank).slice(0, 3).map(([{ key }]) => key), ["r-1/a[250]", "r-1/merge", "r-1/a[0]"]);
+});
+
+test("a run's duration includes its work before a retry", () => {
+  const duration = (started_ms: number, ended_ms: number, earlier_ms: number) => {
+    const { startedMs, endedMs } = runTimes({ started_ms, ended_ms, earlier_ms } as Run);
+    return startedMs && endedMs - startedMs;
+  };
+  assert.deepEqual([duration(900, 901, 33), duration(0, 901, 33), duration(0, 0, 33), duration(0, 901, 0)], [34, 33, 0, 0]);
 });
 
 test("the graph puts an added evaluation before its gate, and omits implied edges", () => {

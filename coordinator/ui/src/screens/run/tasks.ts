@@ -1,6 +1,7 @@
 // Facts about the stages and tasks of a run.
 
 import type { Attempt, Run, Stage, Task, Worker } from "../../api";
+import { formatCount } from "../../format";
 
 const FINAL_STATES = ["succeeded", "failed", "error", "cancelled", "skipped"];
 
@@ -57,11 +58,39 @@ export function nodesOf(attempt: Attempt | undefined): string {
   return [...new Set(attempt?.workers.map((worker) => worker.node))].join(", ");
 }
 
-/** Counts tasks by their state, most frequent first. */
-export function countStates(tasks: readonly Task[]): [state: string, count: number][] {
-  const counts = new Map<string, number>();
-  for (const state of tasks.map(taskState)) counts.set(state, (counts.get(state) ?? 0) + 1);
-  return [...counts].sort((a, b) => b[1] - a[1]);
+/** Returns a text such as `1 failed, 29 cancelled`. */
+export function describeCounts({ task_counts }: Stage): string {
+  return task_counts.map(({ state, tasks }) => `${formatCount(tasks)} ${state}`).join(", ");
+}
+
+/** Returns the period that is a run's duration, which includes its work before a retry. */
+export function runTimes({ started_ms, ended_ms, earlier_ms }: Run): { startedMs: number; endedMs: number } {
+  // A retry may end without starting a task.
+  const startMs = started_ms || (earlier_ms && ended_ms);
+  return { startedMs: startMs && startMs - earlier_ms, endedMs: ended_ms };
+}
+
+/** A `TaskGroup` with its stage, and with its first task unless it is a failed sweep. */
+export interface ExplainedTasks {
+  target: string;
+  stage: Stage;
+  task?: Task;
+  alike: number;
+}
+
+/** Looks up what the coordinator's groups of these kinds name. */
+export function groupsOfKind(run: Run, ...kinds: string[]): ExplainedTasks[] {
+  const tasks = new Map(allTasks(run).map((task) => [task.key, task]));
+  return run.task_groups.filter(({ kind }) => kinds.includes(kind)).flatMap(({ target, alike, stage: name }) => {
+    const stage = run.stages.find((it) => it.name === name);
+    return stage ? [{ target, stage, task: tasks.get(target), alike }] : [];
+  });
+}
+
+/** Returns each task's `SideListItem.rank`: failures, then running tasks, then the tasks of small stages, which have the run's results. */
+export function rankTasks(run: Run): Map<Task, number> {
+  const rank = (task: Task, { tasks }: Stage) => (hasFailed(task) && !task.trial ? -2 : task.state === "running" ? -1 : tasks.length);
+  return new Map(run.stages.flatMap((stage) => stage.tasks.map((task) => [task, rank(task, stage)] as const)));
 }
 
 /** Returns when a stage's first task started and its last one ended; 0 if that has not happened. */
@@ -125,8 +154,8 @@ export function defaultWorker(attempt: Attempt | undefined): Worker | undefined 
   return attempt?.workers.find((worker) => worker.oom || worker.exit_code) ?? attempt?.workers[0];
 }
 
-/** Returns a predicate for the tasks whose name, values or state contain `text`. */
+/** Returns a predicate for the tasks whose name, values, state or exception contain `text`. */
 export function matchingTasks(text: string): (task: Task) => boolean {
   const wanted = text.trim().toLowerCase();
-  return (task) => wanted === "" || `${taskName(task)} ${taskState(task)}`.toLowerCase().includes(wanted);
+  return (task) => wanted === "" || `${taskName(task)} ${taskState(task)} ${task.exception}`.toLowerCase().includes(wanted);
 }

@@ -1,7 +1,7 @@
 // A run in a list: what it is, and what it is doing or how it ended.
 
 import type { Run, Stage } from "../../api";
-import { toneOf } from "../../components";
+import { Message, toneOf } from "../../components";
 import { formatNumber } from "../../format";
 import { links } from "../../router";
 import { RunTags } from "../run/RunTags";
@@ -50,7 +50,7 @@ export function RunCell({ run, showsGate = false }: { run: Run; showsGate?: bool
         {run.stages.length > 1 && <StageMarks run={run} />}
         <RunTags run={run} />
         {showsGate && !hasCrashed && <GateLine run={run} />}
-        {hasCrashed ? <FailureCause run={run} /> : note && <span class="truncate run-note" title={note}>{note}</span>}
+        {hasCrashed ? <FailureCause run={run} /> : note && <span class="truncate run-note" title={note}><Message text={note} /></span>}
       </div>
     </div>
   );

@@ -5,7 +5,7 @@ import "./runs.css";
 import type { ComponentChildren } from "preact";
 import { useLayoutEffect, useState } from "preact/hooks";
 import { useRpc, type ExperimentRun } from "../../api";
-import { Card, DataTable, EmptyState, Icon, Loaded, Notice, Page, SearchInput, Segmented, type Column } from "../../components";
+import { Card, DataTable, EmptyState, Icon, Loaded, Message, Notice, Page, SearchInput, Segmented, type Column } from "../../components";
 import { columnFormat, entryOf, formatCount, plural } from "../../format";
 import { hrefWith, setParams, useParam, useRoute } from "../../router";
 import { joinList, splitList } from "../../routes";
@@ -111,7 +111,7 @@ export function RunSearch({ title, mlflow, leading, empty }: RunSearchProps) {
       <Loaded query={query}>
         {({ items, total, next_page_token, notes }) => (
           <>
-            {notes.map((note) => <Notice key={note}>{note}</Notice>)}
+            {notes.map((note) => <Notice key={note}><Message text={note} /></Notice>)}
             <Card flush class="run-table">
               <DataTable label={title} columns={columns} rows={items} rowKey={(run) => run.target} rowClass={selection.rowClass} empty={text || filter || show ? noMatch : empty} />
               {total > 0 && (

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { ExperimentRun, SearchRunsResponse } from "../../api/types";
-import { defaultFields, differingParams, fieldName, parseField, withComparison } from "./fields";
+import { defaultFields, differingParams, fieldName, parseField, toggleAll, withComparison } from "./fields";
 
 test("any name survives as a field", () => {
   assert.equal(fieldName("metrics", "val/acc"), "metrics.val/acc");
@@ -29,4 +29,9 @@ test("no default column is mostly empty", () => {
 test("a parameter that one run lacks differs", () => {
   const runs = [{ params: { lr: "1", seed: "0", extra: "" } }, { params: { lr: "2", seed: "0" } }] as unknown as ExperimentRun[];
   assert.deepEqual(differingParams(runs, ["lr", "seed", "extra", "constructor"]), ["lr", "extra"]);
+});
+
+test("selecting or clearing a page keeps the selection on other pages", () => {
+  assert.deepEqual(toggleAll(["a", "c"], ["c", "d"]), ["a", "c", "d"]);
+  assert.deepEqual(toggleAll(["a", "c", "d"], ["c", "d"]), ["a"]);
 });

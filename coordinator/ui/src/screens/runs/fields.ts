@@ -56,3 +56,8 @@ export function withComparison(filter: string, field: string, value: string): st
   if (!filter.trim()) return comparison;
   return ` and ${filter} and `.includes(` and ${comparison} and `) ? filter : `${filter} and ${comparison}`;
 }
+
+/** Adds the targets of a page to the selection, or removes them if it has them all. The selection on other pages stays. */
+export function toggleAll(selected: string[], page: string[]): string[] {
+  return page.every((target) => selected.includes(target)) ? selected.filter((target) => !page.includes(target)) : [...new Set([...selected, ...page])];
+}

@@ -2,6 +2,7 @@
 
 import type { ExperimentRun, Run } from "../../api";
 import { Age, Elapsed, EmptyState, Icon, RunStateBadge, type Column } from "../../components";
+import { runTimes } from "../run/tasks";
 import { fillsColumn } from "./fields";
 import { RunCell } from "./RunCell";
 import { FilterLink, RunSearch } from "./RunSearch";
@@ -36,7 +37,7 @@ function columns(runs: ExperimentRun[]): Column<ExperimentRun>[] {
     { key: "state", title: "State", sort: "server", render: ({ run }) => run && <RunStateBadge run={run} /> },
     { key: "name", title: "Run", sort: "server", class: "run-cell", render: ({ run }) => run && <RunCell run={run} showsGate /> },
     { key: "created", title: "Submitted", sort: "server", render: ({ run }) => run && <SubmittedCell run={run} /> },
-    { key: "duration", title: "Duration", sort: "server", numeric: true, class: "duration-cell", render: ({ run }) => run && <Elapsed startedMs={run.started_ms} endedMs={run.ended_ms} /> },
+    { key: "duration", title: "Duration", sort: "server", numeric: true, class: "duration-cell", render: ({ run }) => run && <Elapsed {...runTimes(run)} /> },
     hasBranches && { key: "branch", title: "Branch", sort: "server", class: "branch-cell", render: ({ run }) => run && <BranchCell run={run} /> },
   ];
   return all.filter((column) => column !== false);
