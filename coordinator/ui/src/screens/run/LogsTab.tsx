@@ -6,7 +6,6 @@ import { Card, Elapsed, EmptyState, Notice, StateIcon } from "../../components";
 import { LogViewer } from "../../logs/LogViewer";
 import { RetryFollower } from "../../logs/retry";
 import { hrefWith, links, navigate, setParams, useParam } from "../../router";
-import { Message } from "./Explanation";
 import { SideList, type SideListItem } from "./SideList";
 import { allTasks, attemptNumber, attemptState, defaultLogTask, defaultWorker, findByKey, isFinal, rankTasks, shortKey, taskName, taskState, type TaskSelection } from "./tasks";
 
