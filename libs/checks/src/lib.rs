@@ -25,6 +25,6 @@ pub use drift::{
 pub use files::{DataFile, list_data_files};
 pub use json_rows::{JsonRows, JsonTable, cell_json, read_json_rows, read_tables};
 pub use runyard_pipeline::ColumnType;
-pub use splits::{SPLIT_COLUMN, splits_by_path, tables_of_other_splits, wanted_split};
+pub use splits::{SPLIT_COLUMN, is_named_after, splits_by_path, wanted_split};
 pub use summary::{ColumnSummary, FileSummary, TableSummary, summarize, summarize_bytes};
 pub use value::Value;

@@ -2,9 +2,9 @@
 //!
 //! A row's split is in its column `split`, or else in its table's name, or else in its file's path.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use runyard_tables::{Splits, TableFormat, split_of_name};
+use runyard_tables::{FileKind, Splits, split_of_name};
 
 /// The key of `where` that also selects files by their names, as in `test-00000-of-00002.parquet`.
 pub const SPLIT_COLUMN: &str = "split";
@@ -26,30 +26,12 @@ pub fn splits_by_path<'a>(
     Splits::of_files(paths).filter(|it| !is_split_known && !it.may_be_classes(paths))
 }
 
-/// Returns the tables among `paths` that `filter` leaves out by their names.
-pub fn tables_of_other_splits<'a>(
-    paths: impl Iterator<Item = &'a str>,
-    filter: &BTreeMap<String, String>,
-) -> BTreeSet<String> {
-    let tables: Vec<&str> = paths.filter(|it| TableFormat::of_path(it).is_some()).collect();
-    let (Some(splits), Some(wanted)) = (Splits::of_tables(&tables), wanted_split(filter)) else {
-        return BTreeSet::new();
+/// Returns whether the file at `path` from the test's folder is named after `split`. `splits` are those of
+/// that folder's tables.
+pub fn is_named_after(path: &str, split: Option<&str>, splits: Option<&Splits<'_>>) -> bool {
+    let found = match splits {
+        Some(splits) if FileKind::of_path(path).may_be_table() => splits.split_of(path),
+        _ => path.rsplit('/').find_map(split_of_name),
     };
-    tables.into_iter().filter(|it| splits.split_of(it) != Some(wanted)).map(str::to_owned).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn tables_of_other_splits_are_not_the_test() {
-        let others = |paths: &str, split: &str| {
-            let filter = BTreeMap::from([(SPLIT_COLUMN.to_owned(), split.to_owned())]);
-            Vec::from_iter(tables_of_other_splits(paths.split(' '), &filter))
-        };
-        assert_eq!(others("d/test-0.csv d/train-0.csv d/1.jpg", "test"), ["d/train-0.csv"]);
-        assert!(others("d/all.csv", "test").is_empty());
-        assert!(others("d/test.csv d/dev.csv", "test_hard").is_empty());
-    }
+    found.is_some() && found == split
 }

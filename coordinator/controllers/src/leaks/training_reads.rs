@@ -6,14 +6,14 @@ use std::path::{Path, PathBuf};
 use md5::{Digest as _, Md5};
 use runyard_blobs::BlobStore;
 use runyard_blobs::tree::FileEntry;
-use runyard_checks::tables_of_other_splits;
+use runyard_checks::{is_named_after, wanted_split};
 use runyard_leader::content_key::test_file_patterns;
 use runyard_leader::preparation::pinned_objects;
 use runyard_leader::stage_spec::include_patterns;
 use runyard_pipeline::{ExampleLayout, IncludeFilter, Input, Stage};
 use runyard_state::State;
 use runyard_state::entity::{ResolvedSource, Run, TaskState};
-use runyard_tables::TableFormat;
+use runyard_tables::{Splits, TableFormat};
 use runyard_types::{Digest, OpenedFiles, StageName};
 use serde::{Deserialize, Serialize};
 
@@ -75,6 +75,7 @@ pub(crate) struct ExampleFiles {
     pub(crate) from: PathBuf,
     /// The files that the rows name, if they name any. Only tables count in `from` then.
     pub(crate) named: Option<BTreeSet<PathBuf>>,
+    filter: BTreeMap<String, String>,
 }
 
 impl ExampleFiles {
@@ -82,6 +83,26 @@ impl ExampleFiles {
         let Some(named) = &self.named else { return path.starts_with(&self.from) };
         let is_table = || path.to_str().is_some_and(|it| TableFormat::of_path(it).is_some());
         named.contains(path) || path.starts_with(&self.from) && is_table()
+    }
+
+    /// Removes the tables that `where` leaves out by their names.
+    pub(crate) fn remove_other_splits<K: Ord, V>(
+        &self,
+        files: &mut BTreeMap<K, V>,
+        path_of: impl Fn(&V) -> PathBuf,
+    ) {
+        let name_of = |file: &V| {
+            let path = path_of(file);
+            let is_named = self.named.as_ref().is_some_and(|it| it.contains(&path));
+            let name = path.strip_prefix(&self.from).ok()?.to_str()?;
+            (!is_named && TableFormat::of_path(name).is_some()).then(|| name.to_owned())
+        };
+        let names: Vec<String> = files.values().filter_map(name_of).collect();
+        let splits = Splits::of_tables(&Vec::from_iter(names.iter().map(String::as_str)));
+        let is_wanted = |it: &str| is_named_after(it, wanted_split(&self.filter), splits.as_ref());
+        if names.iter().any(|name| is_wanted(name)) {
+            files.retain(|_, file| name_of(&*file).is_none_or(|name| is_wanted(&name)));
+        }
     }
 }
 
@@ -242,10 +263,11 @@ impl Lister<'_> {
         let from = evaluation.examples.as_ref().map(|examples| &examples.from);
         let is_in_from = |path: &Path| from.is_none_or(|it| path.starts_with(it));
         let layout = evaluation.examples.as_ref().map(|it| &it.layout);
-        let names_files = matches!(layout, Some(ExampleLayout::Rows(it)) if !it.files.is_empty());
+        let columns = if let Some(ExampleLayout::Rows(it)) = layout { Some(it) } else { None };
         let examples = ExampleFiles {
             from: from.map(PathBuf::from).unwrap_or_default(),
-            named: names_files.then(|| named.clone()),
+            named: columns.filter(|it| !it.files.is_empty()).map(|_| named.clone()),
+            filter: columns.map(|it| it.filter.clone()).unwrap_or_default(),
         };
         // Otherwise the code may take only one split of the files, or share a corpus with the training.
         let may_be_test = |key: &(String, Digest), file: &FileEntry| {
@@ -267,6 +289,7 @@ impl Lister<'_> {
             files.retain(|key, file| {
                 is_example(file.path.as_str()) && (from.is_some() || may_be_test(key, file))
             });
+            examples.remove_other_splits(&mut files, |file| placed(file.path.as_str()));
             is_in_inputs |= files.values().any(|file| is_in_from(&placed(file.path.as_str())));
 
             // Captured rows are kept apart by their time, and an `overlap:` decides for its own test.
@@ -302,12 +325,8 @@ impl Lister<'_> {
             }
         };
         files.retain(|key, file| from.is_some() || may_be_test(key, file));
+        examples.remove_other_splits(&mut files, |file| PathBuf::from(file.path.as_str()));
         test.extend(files);
-        if let Some(ExampleLayout::Rows(columns)) = layout {
-            let others =
-                tables_of_other_splits(test.keys().map(|(at, _)| at.as_str()), &columns.filter);
-            test.retain(|(at, _), _| !others.contains(at));
-        }
         (test, with_lenders(inputs.run, sources.into_iter()))
     }
 
@@ -395,6 +414,26 @@ pub(crate) fn location(source: &str, path: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn split_is_selected_by_names_below_the_folder_and_keeps_the_named_files() {
+        let folder = Path::new("test");
+        for (split, names, expected) in [
+            ("test", "data.csv series/1.csv test.csv", "series/1.csv test.csv"),
+            ("test", "1.jpg test-0.csv train-0.csv", "1.jpg test-0.csv"),
+            ("test", "dev.csv train.csv", "dev.csv train.csv"),
+            ("test_hard", "dev.csv test.csv", "dev.csv test.csv"),
+        ] {
+            let examples = ExampleFiles {
+                from: folder.to_owned(),
+                named: Some(BTreeSet::from([folder.join("series/1.csv")])),
+                filter: BTreeMap::from([("split".to_owned(), split.to_owned())]),
+            };
+            let mut files = BTreeMap::from_iter(names.split(' ').map(|it| (it, folder.join(it))));
+            examples.remove_other_splits(&mut files, PathBuf::clone);
+            assert_eq!(Vec::from_iter(files.into_keys()).join(" "), expected);
+        }
+    }
 
     #[test]
     fn file_has_one_location_through_every_source() {

@@ -1,6 +1,6 @@
 //! Chooses the tables of a folder that are the test.
 
-use runyard_checks::{DataFile, SPLIT_COLUMN, list_data_files, wanted_split};
+use runyard_checks::{DataFile, SPLIT_COLUMN, is_named_after, list_data_files, wanted_split};
 use runyard_pipeline::ExampleColumns;
 use runyard_tables::{FileKind, Splits, is_hidden_or_auxiliary, split_of_name};
 
@@ -37,11 +37,7 @@ pub(super) fn select(
         (None, None) => None,
     };
 
-    let split_of = |name: &str| match &splits {
-        Some(splits) if FileKind::of_path(name).may_be_table() => splits.split_of(name),
-        _ => name.rsplit('/').find_map(split_of_name),
-    };
-    let named = files.iter().filter(|file| wanted.is_some() && split_of(&file.name) == wanted);
+    let named = files.iter().filter(|file| is_named_after(&file.name, wanted, splits.as_ref()));
     let named: Vec<_> = named.map(with_path).collect();
     let mut has_column = false;
     for (file, shown) in &named {

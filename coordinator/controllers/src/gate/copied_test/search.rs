@@ -12,7 +12,7 @@ use std::sync::Arc;
 use nix::sys::statvfs::statvfs;
 use runyard_blobs::chunk::{Chunker, UNSPLIT_FILE_BYTES_MAX};
 use runyard_blobs::tree::ContentRef;
-use runyard_checks::{CopyCounter, RowSearch, TestColumns, tables_of_other_splits};
+use runyard_checks::{CopyCounter, RowSearch, TestColumns};
 use runyard_pipeline::IncludeFilter;
 use runyard_tables::{TableBytes, TableFile, TableFormat};
 use runyard_types::Digest;
@@ -262,9 +262,8 @@ fn add_host_test(
     training: &mut HostFiles,
     unlisted: &mut BTreeSet<String>,
 ) -> Vec<JobFile> {
-    let tests = Vec::from_iter(
-        job.test_mounts.iter().map(|it| take_test_files(it, &job.columns, training, unlisted)),
-    );
+    let tests =
+        Vec::from_iter(job.test_mounts.iter().map(|it| take_test_files(it, training, unlisted)));
 
     let compared = training.values().filter(|_| job.stored_ids.is_empty());
     let sizes: BTreeSet<u64> =
@@ -307,7 +306,6 @@ fn add_host_test(
 /// Lists the test's files in `mount`, and takes them out of `training`.
 fn take_test_files(
     mount: &HostPath,
-    columns: &TestColumns,
     training: &mut HostFiles,
     unlisted: &mut BTreeSet<String>,
 ) -> HostFiles {
@@ -335,8 +333,9 @@ fn take_test_files(
         None if !mount.is_declared_test && is_of_model(location.as_str(), path.as_str()) => false,
         None => is_all_held_out || is_held_out(path) || !training.contains_key(location),
     });
-    let others = tables_of_other_splits(files.keys().map(String::as_str), &columns.filter);
-    files.retain(|location, _| !others.contains(location));
+    if let Some((place, examples)) = &mount.examples {
+        examples.remove_other_splits(&mut files, |(path, _)| place.join(path));
+    }
     for location in files.keys() {
         training.remove(location);
     }
@@ -451,8 +450,7 @@ mod tests {
             let folder = tempfile::tempdir().expect("a directory");
             let mut job = mounted(folder.path(), &[("model.onnx", "w"), (path, "x")]);
             let mount = HostPath { is_declared_test, ..job.test_mounts.remove(0) };
-            let test =
-                take_test_files(&mount, &job.columns, &mut HostFiles::new(), &mut BTreeSet::new());
+            let test = take_test_files(&mount, &mut HostFiles::new(), &mut BTreeSet::new());
             assert_eq!(test.len(), usize::from(is_test), "{path}");
         }
     }
