@@ -1,5 +1,6 @@
 //! Tests the search for a test's rows in training data, without settings.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -17,7 +18,7 @@ fn table(header: &str, rows: Range<u32>, row: impl Fn(u32) -> String) -> (String
 fn copied(files: &[(String, Vec<u8>)], settings: &TestColumns) -> Option<usize> {
     let mut search = RowSearch::new(settings.clone());
     let (path, bytes) = &files[0];
-    search.add_test(path, TableFile::Shared(Arc::new(bytes.clone()))).expect("a table");
+    search.add_test(path, path, TableFile::Shared(Arc::new(bytes.clone()))).expect("a table");
     for (path, bytes) in &files[1..] {
         let result = search.add(path, path, &TableFile::Memory(bytes));
         assert_eq!(result.is_err(), path.starts_with("bad"), "{path}");
@@ -137,7 +138,7 @@ fn paths_select_the_rows_and_files_of_a_table_without_a_split() {
 
     let named = |path: &str, bytes: Vec<u8>| {
         let mut search = RowSearch::new(settings.clone());
-        search.add_test(path, TableFile::Shared(Arc::new(bytes))).expect("a table");
+        search.add_test(path, path, TableFile::Shared(Arc::new(bytes))).expect("a table");
         Vec::from_iter(search.named_files())
     };
     assert_eq!(named("all.csv", list(59..61).1), ["root/test/59.jpg"]);
@@ -146,4 +147,25 @@ fn paths_select_the_rows_and_files_of_a_table_without_a_split() {
     assert_eq!(named("all.csv", with_column), ["root/train/2.jpg"]);
     let padded = b"file, split\n1.jpg, train\n2.jpg, test\n".to_vec();
     assert_eq!(named("all.csv", padded), ["root/2.jpg"]);
+}
+
+#[test]
+fn equal_paths_are_copies_only_if_they_name_the_same_files() {
+    let list = |path: &str, rows: Range<u32>| {
+        (path.to_owned(), table("file_name,label", rows, |it| format!("{it}.png,{}", it % 2)).1)
+    };
+    for (test, training, folder, expected) in [
+        ("test/metadata.csv", "train/metadata.csv", None, None),
+        ("a/metadata.csv", "b/metadata.csv", Some("a"), None),
+        ("d/test.csv", "d/train.csv", Some("d/test_images"), None),
+        ("d/test.csv", "d/train.csv", Some("d/images"), Some(20)),
+    ] {
+        for id in [None, Some("file_name".to_owned())] {
+            let files =
+                BTreeMap::from_iter(folder.map(|it: &str| ("file_name".to_owned(), it.to_owned())));
+            let settings = TestColumns { id, files, ..TestColumns::default() };
+            let tables = [list(test, 0..60), list(training, 40..300)];
+            assert_eq!(copied(&tables, &settings), expected, "{test}, {folder:?}");
+        }
+    }
 }

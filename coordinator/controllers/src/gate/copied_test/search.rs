@@ -96,13 +96,13 @@ pub(in crate::gate) fn search(mut input: impl Read) -> Result<SearchAnswer, Stri
     for (location, path, _) in &host_tables {
         let result = File::open(location).and_then(|file| {
             let table = TableFile::Shared(Arc::new(DiskTable(file)));
-            search.rows.add_test(path, table).map_err(io::Error::other)
+            search.rows.add_test(location, path, table).map_err(io::Error::other)
         });
         search.note(location, result);
     }
     for (location, path, size) in &job.test_tables {
         let table = TableFile::Shared(Arc::new(read_exactly(&mut input, *size as usize)?));
-        let result = search.rows.add_test(path, table).map_err(io::Error::other);
+        let result = search.rows.add_test(location, path, table).map_err(io::Error::other);
         search.note(location, result);
     }
 

@@ -2,10 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{DefaultHasher, Hash, Hasher as _};
+use std::path::{Path, PathBuf};
 
 use icu_normalizer::ComposingNormalizer;
 use runyard_tables::{
     Cell, CellKind, Column, Position, ReadOptions, RowSink, Stop, TableError, TableFile, fold_name,
+    split_of_name,
 };
 use runyard_text::resolve_path;
 use serde::{Deserialize, Serialize};
@@ -102,7 +104,7 @@ impl<K: Hash + Eq> CopyCounter<K> {
 /// What is known of a test's columns.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct TestColumns {
-    /// The column of IDs, which is not compared. Neither is an index, or a column named `id`.
+    /// The column of IDs, which is compared only if it names files. An index or a column `id` never is.
     pub id: Option<String>,
     /// The values that a row must have to be part of the test.
     pub filter: BTreeMap<String, String>,
@@ -160,6 +162,8 @@ pub struct RowSearch {
     settings: TestColumns,
     /// The test's paths and tables, by their columns.
     tests: BTreeMap<Names, Vec<(String, TableFile<'static>)>>,
+    /// The locations of the folders that hold those tables.
+    folders: BTreeSet<PathBuf>,
     /// By the test's columns and the shared ones.
     counters: BTreeMap<(Names, Names), CopyCounter<u64>>,
 }
@@ -170,7 +174,13 @@ impl RowSearch {
     }
 
     /// Adds a table of the test, before any of the training. Fails if its first rows are unreadable.
-    pub fn add_test(&mut self, path: &str, file: TableFile<'static>) -> Result<(), TableError> {
+    pub fn add_test(
+        &mut self,
+        location: &str,
+        path: &str,
+        file: TableFile<'static>,
+    ) -> Result<(), TableError> {
+        self.folders.insert(Path::new(location).with_file_name(""));
         let mut names = self.column_names(path, &file, &Names::new())?;
         // A copy in the training data has another value there, such as `train` for `split`.
         names.retain(|name| self.settings.filter.keys().all(|column| fold(column) != *name));
@@ -198,8 +208,14 @@ impl RowSearch {
         path: &str,
         file: &TableFile<'_>,
     ) -> Result<(), TableError> {
+        // Equal paths need not be equal files: `train/` and `test/` may both number theirs from `0.png`.
+        let is_beside = self.folders.contains(&Path::new(location).with_file_name(""));
+        let own =
+            self.settings.files.iter().filter(|it| !is_beside || split_of_name(it.1).is_some());
+        let mut skipped: Names = own.map(|(column, _)| fold(column)).collect();
+        skipped.extend((!is_beside).then(|| fold("file_name")));
         for (names, tables) in &self.tests {
-            let shared = names & &self.column_names(path, file, names)?;
+            let shared = &(names - &skipped) & &self.column_names(path, file, names)?;
             if 2 * shared.len() <= names.len() {
                 continue;
             }
@@ -240,7 +256,8 @@ impl RowSearch {
         sink.rows_left = COLUMN_ROWS;
         sink.read(path, file)?;
 
-        let ids = ["id", self.settings.id.as_deref().unwrap_or_default(), ""].map(fold);
+        let id = self.settings.id.as_deref().filter(|it| !self.settings.files.contains_key(*it));
+        let ids = ["id", id.unwrap_or_default(), ""].map(fold);
         Ok(sink.columns.into_iter().map(|it| it.name).filter(|name| !ids.contains(name)).collect())
     }
 }
