@@ -272,12 +272,16 @@ mod tests {
         let file = |at: &str, content: &str| (at.to_owned(), Digest::of(content.as_bytes()));
         let files = [("image".to_owned(), String::new())].into();
         let columns = TestColumns { files, ..TestColumns::default() };
-        let listed = [file("test.csv", "rows"), file("test/1.png", "a"), file("test/2.png", "b")];
-        let mut test = TestFiles::default();
-        test.add(listed.iter(), &columns);
+        for (table, columns) in
+            [("test.csv", columns), ("test/metadata.csv", TestColumns::default())]
+        {
+            let listed = [file(table, "rows"), file("test/1.png", "a"), file("test/2.png", "b")];
+            let mut test = TestFiles::default();
+            test.add(listed.iter(), &columns);
 
-        let training = [file("train/8.png", "a"), file("train/9.png", "b")];
-        assert!(copied_files(&test, training.iter()).is_some());
-        assert!(copied_files(&test, training.iter().take(1)).is_none());
+            let training = [file("train/8.png", "a"), file("train/9.png", "b")];
+            assert!(copied_files(&test, training.iter()).is_some(), "{table}");
+            assert!(copied_files(&test, training.iter().take(1)).is_none(), "{table}");
+        }
     }
 }

@@ -37,10 +37,11 @@ impl TestFiles {
     ) {
         // The files that a table names have a folder of their own, wherever the table is.
         let is_list = |at: &str| !columns.files.is_empty() && TableFormat::of_name(at).is_some();
-        let lists = files.clone().filter(|key| is_list(&key.0));
-        self.lists.extend(lists.clone().map(|key| key.1));
-        self.add_folder(lists);
-        self.add_folder(files.filter(|key| !is_list(&key.0)));
+        self.add_folder(files.clone().filter(|key| is_list(&key.0)));
+        self.add_folder(files.clone().filter(|key| !is_list(&key.0)));
+
+        let is_metadata = |at: &str| Path::new(at).file_stem().is_some_and(|it| it == "metadata");
+        self.lists.extend(files.filter(|it| is_list(&it.0) || is_metadata(&it.0)).map(|it| it.1));
     }
 
     fn add_folder<'a>(&mut self, files: impl Iterator<Item = &'a (String, Digest)> + Clone) {
