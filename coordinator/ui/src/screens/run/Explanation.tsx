@@ -18,8 +18,6 @@ const VERBS: Record<string, string> = {
   unknown: "is on a node that is not responding",
 };
 
-export { Message };
-
 export function Explanation({ run, group: { target, stage, task, alike } }: { run: Run; group: ExplainedTasks }) {
   const subject = task ?? stage;
   const { state } = subject;

@@ -2,7 +2,7 @@
 
 import { useEffect, useRef, useState } from "preact/hooks";
 import type { Run } from "../../api";
-import { Card, Elapsed, EmptyState, Notice, StateIcon } from "../../components";
+import { Card, Elapsed, EmptyState, Message, Notice, StateIcon } from "../../components";
 import { LogViewer } from "../../logs/LogViewer";
 import { RetryFollower } from "../../logs/retry";
 import { hrefWith, links, navigate, setParams, useParam } from "../../router";
