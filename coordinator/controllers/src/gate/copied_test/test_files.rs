@@ -1,6 +1,7 @@
 //! Tells the test itself from copies of it, in data where opens are not observed.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
 use runyard_checks::{CopyCounter, TestColumns};
@@ -9,11 +10,11 @@ use runyard_types::Digest;
 use serde::{Deserialize, Serialize};
 
 use super::archive::archive_stem;
-use crate::leaks::LocatedFiles;
+use crate::leaks::{LocatedFiles, is_held_out};
 
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct TestFiles {
-    /// By content. Each starts with the name of the innermost folder that holds the whole test.
+    /// By content. Each starts with the name of the folder that holds the whole test, or of its split.
     names: BTreeMap<Digest, Vec<PathBuf>>,
     /// The contents of the tables that name the test's other files.
     #[serde(default)]
@@ -48,7 +49,11 @@ impl TestFiles {
         let paths = || files.clone().map(|(location, _)| Path::new(location));
         let mut folders = paths().take(1).flat_map(Path::ancestors).skip(1);
         let top = folders.find(|folder| paths().all(|path| path.starts_with(folder)));
-        let outside = top.and_then(Path::parent).unwrap_or(Path::new(""));
+        // `images` alone does not tell `test/images` from `train/images`.
+        let is_split =
+            |folder: &&Path| folder.file_name().and_then(OsStr::to_str).is_some_and(is_held_out);
+        let start = top.into_iter().flat_map(Path::ancestors).take(2).find(is_split).or(top);
+        let outside = start.and_then(Path::parent).unwrap_or(Path::new(""));
 
         for (path, (_, id)) in paths().zip(files.clone()) {
             self.names
@@ -85,6 +90,15 @@ impl TestFiles {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn image_of_the_same_name_in_another_split_is_a_copy() {
+        let id = Digest::of(b"image");
+        let mut test = TestFiles::default();
+        test.add([("data/test/images/1.jpg".to_owned(), id)].iter(), &TestColumns::default());
+        assert!(!test.contains("dataset://all/train/images/1.jpg", id));
+        assert!(test.contains("dataset://all/test/images/1.jpg", id));
+    }
 
     #[test]
     fn file_of_the_same_name_in_another_folder_is_a_copy() {
