@@ -1,8 +1,6 @@
 //! Watches a stage's server: lets the command start once the server is ready, and
 //! stops the command if the server fails.
 
-mod log_relay;
-
 use std::io::Read as _;
 use std::path::Path;
 use std::sync::Arc;
@@ -14,14 +12,13 @@ use runyard_gateway::{RouteRevision, StartProbePacing, probe_server};
 use runyard_transport::task::blocking;
 use tokio::time::{sleep, timeout};
 
-use self::log_relay::LogRelay;
 use crate::exec::ExecContext;
 use crate::fault::WorkerFailure;
 use crate::readiness;
 use crate::worker::private_server::{self, ServerFiles};
 use crate::worker::{self, WorkerContext, WorkerHandle, format_duration};
 
-/// The interval for polling the server's output and exit status.
+/// The interval for polling the server's exit status.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long before the deadline a starting server is probed at the latest.
 const LAST_PROBE_LEAD: Duration = Duration::from_millis(500);
@@ -73,19 +70,11 @@ impl ServerMonitor {
                 Err(fault) => private_server::not_started(&self.server, fault),
             }
         });
-        let spool = self.server.shim_path(&self.ctx.paths).join("spool");
-        let mut relay = self.files.log().exists().then(|| LogRelay::new(spool, self.files.log()));
 
         loop {
             let failure = timeout(POLL_INTERVAL, &mut start_failure).await.ok();
             let has_ended = self.server.shim_lost_reason().is_some()
                 || matches!(self.server.read_exit_status(&self.ctx.paths), Ok(Some(_)));
-            if let Some(current) = relay.take() {
-                match blocking(move || current.advance()).await {
-                    Ok(advanced) => relay = Some(advanced),
-                    Err(error) => return Some(error.into()),
-                }
-            }
             if has_ended || failure.is_some() {
                 return failure;
             }

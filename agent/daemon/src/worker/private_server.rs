@@ -49,11 +49,6 @@ impl ServerFiles {
         Self(container::exec_env_dir(paths, client))
     }
 
-    /// Returns the file that the wrapper of release 0.6 prints. Later workers have none.
-    pub(crate) fn log(&self) -> PathBuf {
-        self.0.join("server-log")
-    }
-
     /// Returns the marker that lets the command start.
     pub(crate) fn ready(&self) -> PathBuf {
         self.0.join("server-ready")
