@@ -276,7 +276,8 @@ fn evaluation_survives_restarts_of_the_agent_while_its_server_starts_and_when_it
     project.cluster.cli(&project.folder, &["run", "--detach", "--no-promote"]).exits(0);
 
     let log = wait_for_log(&project, "churn-1", "server | loading");
-    let (_, work_dir) = log.trim_end().split_once("loading in ").expect("a directory");
+    let (_, work_dir) =
+        log.lines().find_map(|line| line.split_once("loading in ")).expect("a directory");
     project.cluster.kill(NODE);
     fs_err::write(format!("{work_dir}/loaded"), "").expect("a file");
     project.cluster.start(NODE);

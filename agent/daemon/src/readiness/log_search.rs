@@ -43,8 +43,11 @@ impl LogSearch {
                     (self.stdout, self.stderr) = Default::default();
                     continue;
                 };
-                let is_stderr = record.stream == OutputStream::Stderr;
-                let stream = if is_stderr { &mut self.stderr } else { &mut self.stdout };
+                let stream = match record.stream {
+                    OutputStream::Stdout => &mut self.stdout,
+                    OutputStream::Stderr => &mut self.stderr,
+                    OutputStream::Shim => continue,
+                };
                 if stream.finds(text, &data) {
                     return Ok(true);
                 }
@@ -69,7 +72,24 @@ impl StreamSearch {
 
 #[cfg(test)]
 mod tests {
+    use runyard_runtime::SpoolLimits;
+    use runyard_runtime::spool::SpoolWriter;
+
     use super::*;
+
+    #[test]
+    fn text_is_found_although_the_other_stream_interrupts_its_line() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let mut spool = SpoolWriter::new(dir.path(), SpoolLimits::default());
+        spool.write(OutputStream::Stdout, 1, b"loading...");
+        spool.write(OutputStream::Shim, 2, b"\n");
+        spool.write(OutputStream::Stderr, 2, b"warning\n");
+        spool.write(OutputStream::Stdout, 3, b" done\n");
+
+        let (stdout, stderr) = Default::default();
+        let mut search = LogSearch { reader: SpoolReader::open(dir.path()), stdout, stderr };
+        assert_eq!(search.finds("loading... done"), Ok(true));
+    }
 
     #[test]
     fn text_is_found_with_its_last_byte_however_the_output_is_split() {

@@ -111,7 +111,7 @@ fn lines(records: &[SpoolRecord]) -> Vec<LogLine> {
 
     let mut lines = Vec::new();
     let mut partial_lines = [(Vec::new(), 0), (Vec::new(), 0)];
-    for record in records {
+    for record in records.iter().filter(|record| record.stream != OutputStream::Shim) {
         let RecordBody::Data(data) = &record.body else { continue };
         let (bytes, at_ms) = &mut partial_lines[usize::from(record.stream == OutputStream::Stderr)];
         *at_ms = record.at_ms;

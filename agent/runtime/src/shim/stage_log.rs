@@ -27,10 +27,8 @@ enum LogSource {
 #[derive(Debug)]
 pub(super) struct StageLog {
     pub(super) spool: SpoolWriter,
-    /// The source that has begun the last line and not ended it.
-    open_line: Option<LogSource>,
-    /// The sources whose last line was ended for them.
-    interrupted: Vec<LogSource>,
+    last_source: LogSource,
+    last_byte: u8,
     server: Option<ServerOutput>,
 }
 
@@ -44,7 +42,7 @@ struct ServerOutput {
 
 impl StageLog {
     pub(super) fn new(spool: SpoolWriter) -> Self {
-        Self { spool, open_line: None, interrupted: Vec::new(), server: None }
+        Self { spool, last_source: LogSource::Server, last_byte: b'\n', server: None }
     }
 
     /// Starts to copy the spool in `dir`, which need not exist yet.
@@ -59,9 +57,9 @@ impl StageLog {
 
     /// Returns the stream of the stage that is in the middle of a line.
     pub(super) fn open_stream(&self) -> Option<OutputStream> {
-        match self.open_line? {
-            LogSource::Stage(stream) => Some(stream),
-            LogSource::Server => None,
+        match self.last_source {
+            LogSource::Stage(stream) if !is_line_end(self.last_byte) => Some(stream),
+            LogSource::Stage(_) | LogSource::Server => None,
         }
     }
 
@@ -119,60 +117,43 @@ impl StageLog {
         }
     }
 
-    fn append(&mut self, source: LogSource, at_ms: u64, mut data: &[u8]) {
-        if !data.is_empty() && self.interrupted.contains(&source) {
-            // That newline has been written already.
-            data = data.strip_prefix(b"\n").unwrap_or(data);
-            self.interrupted.retain(|other| *other != source);
-        }
-        if data.is_empty() {
-            return;
+    fn append(&mut self, source: LogSource, at_ms: u64, data: &[u8]) {
+        let Some(&last_byte) = data.last() else { return };
+        if source != self.last_source && !is_line_end(self.last_byte) {
+            // The newline is in neither stream, so that a search of one sees what the stage wrote.
+            self.spool.write(OutputStream::Shim, at_ms, b"\n");
+            self.last_byte = b'\n';
         }
 
-        if let Some(other) = self.open_line.take_if(|open| *open != source) {
-            self.spool.write(other.stream(), at_ms, b"\n");
-            self.interrupted.push(other);
-        }
         match source {
             LogSource::Stage(stream) => self.spool.write(stream, at_ms, data),
             LogSource::Server => {
                 // A spool's records are no larger than one read from a pipe.
-                for part in with_prefixes(data, self.open_line.is_some()).chunks(64 << 10) {
-                    self.spool.write(source.stream(), at_ms, part);
+                for part in with_prefixes(data, self.last_byte).chunks(64 << 10) {
+                    self.spool.write(OutputStream::Stderr, at_ms, part);
                 }
             }
         }
-        self.open_line = data.last().filter(|byte| !is_line_end(byte)).map(|_| source);
-    }
-}
-
-impl LogSource {
-    fn stream(self) -> OutputStream {
-        match self {
-            Self::Stage(stream) => stream,
-            Self::Server => OutputStream::Stderr,
-        }
+        (self.last_source, self.last_byte) = (source, last_byte);
     }
 }
 
 /// A carriage return counts, because the text after it replaces the line.
-fn is_line_end(byte: &u8) -> bool {
+fn is_line_end(byte: u8) -> bool {
     matches!(byte, b'\n' | b'\r')
 }
 
-/// Marks each line, and each state of a progress bar, as the server's.
-fn with_prefixes(data: &[u8], is_in_line: bool) -> Vec<u8> {
+/// Marks each line, and each state of a progress bar, as the server's. `previous` is the byte before
+/// `data`.
+fn with_prefixes(data: &[u8], mut previous: u8) -> Vec<u8> {
     let mut text = Vec::with_capacity(data.len());
-    for part in data.split_inclusive(is_line_end) {
-        let is_marked = match text.last() {
-            None => is_in_line,
-            // A second line end in a row must not replace the text with a bare prefix.
-            Some(last) => *last == b'\r' && part.iter().all(is_line_end),
-        };
-        if !is_marked {
+    for &byte in data {
+        // A line end after a carriage return must not replace the text with a bare prefix.
+        if previous == b'\n' || (previous == b'\r' && !is_line_end(byte)) {
             text.extend_from_slice(SERVER_PREFIX.as_bytes());
         }
-        text.extend_from_slice(part);
+        text.push(byte);
+        previous = byte;
     }
     text
 }
@@ -189,8 +170,9 @@ mod tests {
         (dir, writer)
     }
 
-    fn text(dir: &Path) -> String {
-        let records = SpoolReader::open(dir).poll_new(1 << 20).expect("readable");
+    fn text(dir: &Path, stream: Option<OutputStream>) -> String {
+        let mut records = SpoolReader::open(dir).poll_new(1 << 20).expect("readable");
+        records.retain(|record| stream.is_none_or(|stream| stream == record.stream));
         let bytes = records.into_iter().flat_map(|record| match record.body {
             RecordBody::Data(bytes) => bytes,
             _ => Vec::new(),
@@ -199,14 +181,16 @@ mod tests {
     }
 
     #[test]
-    fn one_stream_never_continues_the_line_of_another() {
+    fn one_stream_never_continues_the_line_of_another_and_keeps_its_own_bytes() {
         let (dir, writer) = spool();
         let mut log = StageLog::new(writer);
         log.write(OutputStream::Stdout, 1, b"load");
         log.write(OutputStream::Stdout, 1, b"ing");
         log.write(OutputStream::Stderr, 1, b"Traceback\n");
-        log.write(OutputStream::Stdout, 1, b"\n\nend");
-        assert_eq!(text(dir.path()), "loading\nTraceback\n\nend");
+        log.write(OutputStream::Stdout, 1, b" done\n");
+        assert_eq!(text(dir.path(), None), "loading\nTraceback\n done\n");
+        assert_eq!(text(dir.path(), Some(OutputStream::Stdout)), "loading done\n");
+        assert_eq!(text(dir.path(), Some(OutputStream::Stderr)), "Traceback\n");
     }
 
     #[test]
@@ -215,12 +199,14 @@ mod tests {
         let mut log = StageLog::new(writer);
         log.follow_server(server_dir.path(), StageSecrets::default().masker(&["hunter2".into()]));
 
-        server.write(OutputStream::Stdout, 1, b"1%\r2%\r\nkey hunter2\ntw");
+        server.write(OutputStream::Stdout, 1, b"1%\r2%\r");
+        log.copy_server_output();
+        server.write(OutputStream::Stdout, 1, b"\nkey hunter2\ntw");
         log.copy_server_output();
         log.write(OutputStream::Stderr, 2, b"KeyError\n50%");
         server.write(OutputStream::Stdout, 3, b"o\n");
         log.finish();
         let lines = "server | 1%\rserver | 2%\r\nserver | key ***\nserver | tw\nKeyError\n50%\nserver | o\n";
-        assert_eq!(text(dir.path()), lines);
+        assert_eq!(text(dir.path(), None), lines);
     }
 }

@@ -21,7 +21,7 @@ const MAGIC: &[u8; 4] = b"RYL1";
 /// The stream that a record belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OutputStream {
-    /// Written by the shim itself: a cut or the end record.
+    /// Written by the shim itself: a cut, the end record, or a newline between two streams.
     Shim,
     /// Standard output.
     Stdout,
@@ -43,7 +43,7 @@ pub enum CutReason {
 /// The contents of a record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RecordBody {
-    /// Output, exactly as the stage wrote it.
+    /// Output. That of stdout and stderr is exactly as the stage wrote it.
     Data(Vec<u8>),
     /// A gap in the output, starting at the record's offset.
     Cut {
