@@ -39,8 +39,8 @@ fn visible_node(ctx: &ServerContext, state: &State, node: &entity::Node, grants:
     let mut message = view::node(ctx, state, node);
     let is_visible = |key: &WorkerKey| grants.role_in(Some(&key.attempt.task.project)).is_some();
     let workers = node.workers.iter().filter(|key| is_visible(key));
-    message.workers = workers.clone().map(view::worker_name).collect();
-    message.holders = workers.filter_map(|key| view::holder(state, key)).collect();
+    message.workers = workers.map(view::worker_name).collect();
+    message.holders.retain(|holder| message.workers.contains(&holder.worker));
     // `awaited` lists the workers that a drain waits for, and `wedged` those that cannot be killed.
     message.awaited.retain(|awaited| message.workers.contains(&awaited.key));
     message.wedged.retain(|wedged| message.workers.contains(&wedged.key));

@@ -79,6 +79,7 @@ pub(crate) fn node(ctx: &ServerContext, state: &State, node: &Node) -> v1::Node 
         labels: node.all_labels(),
         isolation: node.isolation.clone(),
         workers: node.workers.iter().map(worker_name).collect(),
+        holders: node.workers.iter().filter_map(|key| holder(state, key)).collect(),
         orphans: node.orphans.keys().map(worker_name).collect(),
         last_seen_ms: if soft_state.silence(&node.name).is_some() {
             wall_ms() - silent_ms
@@ -116,7 +117,7 @@ pub(crate) fn node(ctx: &ServerContext, state: &State, node: &Node) -> v1::Node 
 }
 
 /// Returns whose work a worker is, and since when it holds its resources.
-pub(super) fn holder(state: &State, key: &WorkerKey) -> Option<v1::NodeHolder> {
+fn holder(state: &State, key: &WorkerKey) -> Option<v1::NodeHolder> {
     let (task, attempt) = state.attempt(&key.attempt)?;
     let run = task.key.run().and_then(|run| state.run(&task.key.project, run));
     Some(v1::NodeHolder {
