@@ -13,7 +13,7 @@ use super::event_pages;
 use super::keys::{self, META};
 use super::progress::ReadModelMeta;
 use super::row::RunRow;
-use crate::event_filter::{is_about, matches_search};
+use crate::event_filter::is_about;
 use crate::search::SearchRow;
 
 /// Maximum number of rows or events scanned per query. At the limit, the query returns early with a
@@ -124,8 +124,8 @@ pub(super) fn newest_events(
     db: &sled::Db,
     project: &ProjectName,
     subject: &str,
-    search: &str,
     limit: usize,
+    is_wanted: impl Fn(&Event) -> bool,
 ) -> Result<Vec<Event>, ReadModelError> {
     let mut items = Vec::new();
     for project in [Some(project), None] {
@@ -135,7 +135,7 @@ pub(super) fn newest_events(
             let page = page?;
             scanned_count += page.len();
             let about = page.into_iter().rev().filter(|event| is_about(event, subject));
-            items.extend(about.filter(|event| matches_search(event, search)));
+            items.extend(about.filter(|event| is_wanted(event)));
             if items.len() - earlier_items >= limit || scanned_count >= SCANNED_MAX {
                 break;
             }

@@ -271,18 +271,18 @@ let quarantine_dir = quarantine_path(&self.dir);
         subject: &str,
         limit: usize,
     ) -> Result<Vec<Event>, ReadModelError> {
-        self.search_events(project, subject, "", limit)
+        self.search_events(project, subject, limit, |_| true)
     }
 
-    /// Like [`Self::newest_events`], but returns only events that contain the text `search`.
+    /// Like [`Self::newest_events`], but returns and counts only the events that `is_wanted` accepts.
     pub fn search_events(
         &self,
         project: &ProjectName,
         subject: &str,
-        search: &str,
         limit: usize,
+        is_wanted: impl Fn(&Event) -> bool,
     ) -> Result<Vec<Event>, ReadModelError> {
-        self.read(|db| query::newest_events(db, project, subject, search, limit))
+        self.read(|db| query::newest_events(db, project, subject, limit, is_wanted))
     }
 
     /// Returns a project's archived runs that were created before `before`, newest first.

@@ -427,7 +427,11 @@ fn rebuilt_read_model_includes_archived_runs() {
     }
     let newest = model.newest_events(&world.project, "", 7).expect("events");
     assert_eq!(newest, rebuilt.0.items[rebuilt.0.items.len() - 7..]);
-    let found = model.search_events(&world.project, "", "Run.Submitted", 2).expect("events");
+    let found = model
+        .search_events(&world.project, "", 2, |event| {
+            crate::event_filter::matches_search(event, "Run.Submitted")
+        })
+        .expect("events");
     let kinds: Vec<_> = found.iter().map(|event| event.kind.name()).collect();
     assert_eq!(kinds, ["run.submitted"; 2]);
     let archived_rows = model.archived_runs(&world.project, None, 1_000).expect("runs");

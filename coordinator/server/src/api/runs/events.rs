@@ -186,15 +186,18 @@ async fn tail_start(
     }
     drop(view);
 
-    let project = project.clone();
-    let (subject, search) = (request.subject.clone(), request.search.clone());
-    let ctx = ctx.clone();
-    let history = blocking(move || match run_events(&ctx.history_context(), &project, &subject) {
-        Some(archived) => archived.map(|mut archived| {
-            archived.retain(|event| matches_search(event, &search));
-            archived.split_off(archived.len().saturating_sub(limit))
-        }),
-        None => ctx.read_model.search_events(&project, &subject, &search, limit),
+    let (ctx, project, request) = (ctx.clone(), project.clone(), request.clone());
+    let history = blocking(move || {
+        // A hidden event must not count toward the limit, or the result would betray its text.
+        let is_wanted =
+            |event: &runyard_state::Event| is_selected(event, &project, &request, &grants);
+        match run_events(&ctx.history_context(), &project, &request.subject) {
+            Some(archived) => archived.map(|mut archived| {
+                archived.retain(is_wanted);
+                archived.split_off(archived.len().saturating_sub(limit))
+            }),
+            None => ctx.read_model.search_events(&project, &request.subject, limit, is_wanted),
+        }
     });
     let first_in_history =
         history.await.ok().and_then(Result::ok).and_then(|events| Some(events.first()?.number));
