@@ -178,9 +178,16 @@ impl AuthzContext {
 }
 
 /// Returns whether a user with `grants` may see `event`. Cluster-wide events require read access to
-/// all projects; token and user events require the admin role.
+/// all projects, except those that the list of nodes also shows. Token and user events require the
+/// admin role.
 pub fn may_see_event(grants: &Grants, event: &Event) -> bool {
     let required_role = match event.kind {
+        // Their text names no worker and no user.
+        EventKind::NodeJoined { .. }
+        | EventKind::NodeLiveness { .. }
+        | EventKind::NodeHealth { .. }
+        | EventKind::DeviceHealth { .. }
+        | EventKind::NodeApart { .. } => return grants.highest().is_some(),
         EventKind::TokenCreated { .. }
         | EventKind::TokenRevoked { .. }
         | EventKind::TokenAlarm { .. }

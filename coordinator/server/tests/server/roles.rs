@@ -196,11 +196,15 @@ async fn a22_project_scoped_user_sees_nothing_of_other_projects() {
         (status.code(), status.message().replace(project, "X"))
     };
     assert_eq!(ask("speech").await, ask("nosuch").await);
-    // A project admin sees no cluster-wide or token events.
+    // A project admin sees what happens to nodes, but no event that names a token, a user or a worker.
     let events = EventsRequest { project: "vision".into(), ..EventsRequest::default() };
     let events = group.runs(&bob).events(events).await.expect("events").into_inner();
     let events: Vec<_> = events.collect().await;
-    assert!(events.is_empty(), "{events:?}");
+    let events: Vec<_> = events.into_iter().map(|event| event.expect("an event")).collect();
+    let mut kinds: Vec<_> = events.iter().map(|event| event.kind.as_str()).collect();
+    kinds.retain(|kind| *kind != "node.liveness");
+    assert_eq!(kinds, ["node.joined", "node.health"]);
+    assert!(events.iter().all(|event| !event.message.contains("one-1")), "{events:?}");
 
     let users = ListUsersRequest { project: "vision".into() };
     let users = group.fleet(&bob).list_users(users).await.expect("users").into_inner().items;

@@ -2,8 +2,7 @@
 
 import { getJson, useQuery, type Event } from "../../api";
 import { Card, EventTable, Loaded, Page, SearchInput } from "../../components";
-import { links, useParam } from "../../router";
-import { useRole } from "../../session";
+import { useParam } from "../../router";
 
 const EVENTS_MAX = 500;
 
@@ -12,9 +11,8 @@ export function EventsScreen() {
   const load = (signal: AbortSignal) => getJson<{ items: Event[] }>("events", { last: EVENTS_MAX, search }, signal);
   // A search may read the whole history, so it is repeated less often.
   const query = useQuery(["events", search], load, { keepPrevious: true, isSettled: () => search !== "" });
-  const subtitle = !useRole("cluster") && <>The events of nodes need a role in all projects. <a href={links.fleet()}>Fleet</a> shows their state.</>;
   return (
-    <Page title="Events" subtitle={subtitle} cli={["events"]} actions={<SearchInput label="Search events" value={search} onChange={setSearch} />}>
+    <Page title="Events" cli={["events"]} actions={<SearchInput label="Search events" value={search} onChange={setSearch} />}>
       <Loaded query={query}>
         {({ items }) => (
           <Card flush>
