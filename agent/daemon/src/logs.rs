@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 pub(crate) use follow::{close, follow, resend};
 pub(crate) use metric_series::follow as follow_metrics;
 pub(crate) use seal_schedule::EarlySealLimit;
-pub(crate) use tail::{TailContext, tail};
+pub(crate) use tail::{TailContext, mark_curves_viewed, tail};
 
 use crate::client::CoordinatorClient;
 use crate::outbox::ReportOutbox;

@@ -3,11 +3,12 @@
 //! the agent collects from TensorBoard and MLflow.
 //!
 //! To *seal* lines is to upload them as a segment, which the coordinator records. A worker's first
-//! lines get *early seals*, so that its curves appear soon.
+//! lines get *early seals*, so that its curves appear soon, and so do those of a curve that is being viewed.
 
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -72,6 +73,7 @@ async fn ship(
             let is_empty = shipper.queue.end().offset == 0;
             return if is_empty { Ok(()) } else { shipper.seal(has_ended).await };
         }
+        shipper.schedule.is_viewed |= job.is_curve_viewed.swap(false, Ordering::Relaxed);
         if shipper.schedule.is_due(&ctx.early_seals, Instant::now()) {
             shipper.seal(has_ended).await?;
         }

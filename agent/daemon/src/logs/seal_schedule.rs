@@ -6,9 +6,11 @@ use std::time::{Duration, Instant};
 
 /// Maximum time that lines wait before they are sealed into the store.
 const SEAL_AFTER: Duration = Duration::from_secs(30);
-/// The wait of a worker's metrics grows by this much with each seal, up to [`SEAL_AFTER`]. A curve then
-/// appears soon after it begins, and never lacks much of its length.
-const EARLY_WAIT_STEP: Duration = Duration::from_secs(1);
+/// The waits of a worker's first metrics, so that its curves appear soon after they begin.
+const EARLY_WAITS: [Duration; 3] =
+    [Duration::from_secs(1), Duration::from_secs(3), Duration::from_secs(9)];
+/// The wait of metrics whose curve is being viewed. More viewers do not cause more seals.
+const VIEWED_WAIT: Duration = Duration::from_secs(2);
 /// Minimum time between two early seals of one agent. Each seal is an entry in the Raft log.
 const EARLY_SEAL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -34,7 +36,9 @@ pub(super) struct SealSchedule {
     /// GPU samples do not count here, or they would use up the early seals.
     metrics_since: Option<Instant>,
     /// The number of seals so far that included metrics.
-    metric_seals: u32,
+    metric_seals: usize,
+    /// Whether the curves were viewed since the last seal.
+    pub(super) is_viewed: bool,
 }
 
 impl SealSchedule {
@@ -48,14 +52,17 @@ impl SealSchedule {
     pub(super) fn is_due(&self, limit: &EarlySealLimit, now: Instant) -> bool {
         let has_waited =
             |since: Option<Instant>, wait| since.is_some_and(|start| start + wait <= now);
-        let early_wait = EARLY_WAIT_STEP.saturating_mul(self.metric_seals + 1);
+        let first_wait = EARLY_WAITS.get(self.metric_seals).copied();
+        let early_wait = first_wait.into_iter().chain(self.is_viewed.then_some(VIEWED_WAIT)).min();
         has_waited(self.any_since, SEAL_AFTER)
-            || has_waited(self.metrics_since, early_wait) && limit.try_acquire(now)
+            || early_wait.is_some_and(|wait| has_waited(self.metrics_since, wait))
+                && limit.try_acquire(now)
     }
 
     pub(super) fn record_sealed(&mut self) {
         self.any_since = None;
-        self.metric_seals += u32::from(self.metrics_since.take().is_some());
+        self.is_viewed = false;
+        self.metric_seals += usize::from(self.metrics_since.take().is_some());
     }
 }
 
@@ -82,8 +89,24 @@ mod tests {
 
     #[test]
     fn first_metrics_are_sealed_early_whenever_they_begin() {
-        assert_eq!(seals(1, |_| true, 60), [1, 4, 8, 13, 19, 26, 34, 43, 53]);
-        assert_eq!(seals(1, |second| second >= 40, 50), [30, 41, 44, 48]);
+        assert_eq!(seals(1, |_| true, 60), [1, 5, 15, 46]);
+        assert_eq!(seals(1, |second| second >= 40, 50), [30, 41, 45]);
+    }
+
+    #[test]
+    fn metrics_are_sealed_early_only_while_they_are_viewed() {
+        let (start, limit, mut seals) = (Instant::now(), EarlySealLimit::default(), Vec::new());
+        let mut schedule = SealSchedule { metric_seals: 100, ..SealSchedule::default() };
+        for second in 0..60 {
+            let now = start + Duration::from_secs(second);
+            schedule.record_queued(true, now);
+            schedule.is_viewed |= (10..20).contains(&second);
+            if schedule.is_due(&limit, now) {
+                schedule.record_sealed();
+                seals.push(second);
+            }
+        }
+        assert_eq!(seals, [10, 13, 16, 19, 50]);
     }
 
     #[test]

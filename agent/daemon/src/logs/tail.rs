@@ -4,12 +4,13 @@
 //! output on its node. *Sealed* output is in the blob store, and a *cut* marks dropped output.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
 use runyard_blobs::segment::SegmentRecord;
 use runyard_proto::agent::agent_client::AgentClient;
-use runyard_proto::agent::{TailChunk, TailRequest};
+use runyard_proto::agent::{CurvesViewed, TailChunk, TailRequest};
 use runyard_proto::v1::LogPart;
 use runyard_runtime::spool::{CutReason, RecordBody, SpoolReader};
 use runyard_runtime::{WorkerDir, WorkerDirState};
@@ -77,7 +78,9 @@ async fn feed(ctx: &Arc<TailContext>, request: &TailRequest, sender: mpsc::Sende
         return stream_agent_log(&ctx.agent_log, request, sender).await;
     }
 
-    let Some(handle) = find_worker(&ctx.registry, request) else { return };
+    let Some(handle) = find_worker(&ctx.registry, &request.project, &request.worker) else {
+        return;
+    };
     let mut tail = LogTailer { offset: request.from, handle, reader: None };
     let mut output = tail.handle.events.output.subscribe();
     let mut state = tail.handle.events.state.subscribe();
@@ -136,9 +139,22 @@ async fn stream_agent_log(
     }
 }
 
-fn find_worker(registry: &WorkerRegistry, request: &TailRequest) -> Option<Arc<WorkerHandle>> {
-    let project = ProjectName::new(&request.project).ok()?;
-    registry.get(&WorkerKey::parse(&project, &request.worker).ok()?)
+/// Has the workers' waiting metrics sealed early. Curves have no live tail.
+pub(crate) fn mark_curves_viewed(ctx: &TailContext, viewed: &CurvesViewed) {
+    for worker in &viewed.workers {
+        if let Some(handle) = find_worker(&ctx.registry, &viewed.project, worker) {
+            handle.is_curve_viewed.store(true, Ordering::Relaxed);
+        }
+    }
+}
+
+fn find_worker(
+    registry: &WorkerRegistry,
+    project: &str,
+    worker: &str,
+) -> Option<Arc<WorkerHandle>> {
+    let project = ProjectName::new(project).ok()?;
+    registry.get(&WorkerKey::parse(&project, worker).ok()?)
 }
 
 fn to_log_part(record: SegmentRecord) -> LogPart {

@@ -214,6 +214,9 @@ impl CoordinatorSession {
                     self.ctx.client.prefetches.replace(list.trees);
                 }
                 Some(to_agent::Message::Tail(request)) => self.handlers.tail(request),
+                Some(to_agent::Message::CurvesViewed(viewed)) => {
+                    crate::logs::mark_curves_viewed(&self.handlers.tail, &viewed);
+                }
                 Some(to_agent::Message::Check(request)) => self.handlers.run_diagnostics(request),
                 Some(to_agent::Message::Cache(request)) => self.handlers.cache(request),
                 Some(to_agent::Message::Stacks(request)) => self.handlers.stacks(request),

@@ -77,6 +77,8 @@ pub(crate) struct WorkerHandle {
     /// The checkpoint state. The lock is held while checkpoints are saved.
     checkpoint_watcher: tokio::sync::Mutex<Option<CheckpointWatcher>>,
     pub(super) merged_metrics: MergedMetrics,
+    /// Set when a client reads the worker's curves, until the task that ships them notices.
+    pub(crate) is_curve_viewed: AtomicBool,
     /// Keeps one worker from taking all of the MLflow endpoint's capacity.
     pub(crate) mlflow_requests: Arc<Semaphore>,
     /// Counts the worker's MLflow requests that show progress.
@@ -186,6 +188,7 @@ impl WorkerHandle {
             lease_deadline_ms: watch::Sender::new(0),
             checkpoint_watcher: tokio::sync::Mutex::default(),
             merged_metrics: MergedMetrics::default(),
+            is_curve_viewed: AtomicBool::new(false),
             mlflow_requests: Arc::new(Semaphore::new(MLFLOW_REQUESTS_MAX)),
             mlflow_writes: AtomicU64::new(0),
             uncommitted_points: UncommittedPoints::default(),

@@ -1,12 +1,15 @@
 //! Finds the metric series that lack their end. An agent reports an attempt's result before it has
-//! uploaded the rest of its series.
+//! uploaded the rest of its series, and uploads those of a running attempt at intervals.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use runyard_history::curves::AttemptSelection;
+use runyard_leader::soft_state::LeaderSoftState;
+use runyard_proto::agent::{CurvesViewed, ToAgent, to_agent};
 use runyard_state::State;
 use runyard_state::entity::{Attempt, Task};
-use runyard_types::{Cause, Outcome, TimestampMs};
+use runyard_types::{AttemptKey, Cause, NodeName, Outcome, TimestampMs, WorkerKey};
 use tokio::time::Instant;
 
 /// How long a request waits for uploads, for all of its targets together.
@@ -26,6 +29,33 @@ pub(super) enum MissingUpload {
 /// Returns until when a request that starts now waits for uploads.
 pub(in crate::api) fn upload_deadline() -> Instant {
     Instant::now() + WAIT_MAX
+}
+
+/// Asks the agents that run `tasks`, which are of one project, to upload their new points early. It
+/// does not wait: a client that shows curves reads them again.
+pub(super) fn request_uploads<'a>(
+    soft_state: &LeaderSoftState,
+    tasks: impl Iterator<Item = &'a Task>,
+) {
+    let mut by_node: BTreeMap<&NodeName, CurvesViewed> = BTreeMap::new();
+    for task in tasks {
+        let Some(attempt) = task.attempts.last().filter(|it| it.outcome.is_none()) else {
+            continue;
+        };
+        for (rank, worker) in (0..).zip(&attempt.workers) {
+            let attempt = AttemptKey { task: task.key.clone(), number: attempt.number };
+            let viewed = by_node.entry(&worker.node).or_default();
+            viewed.project = task.key.project.to_string();
+            viewed.workers.push(WorkerKey { attempt, rank }.to_string());
+        }
+    }
+
+    for (node, viewed) in by_node {
+        let Some(session) = soft_state.session(node) else { continue };
+        let message = Some(to_agent::Message::CurvesViewed(viewed));
+        // If the session is busy, the next read asks again.
+        drop(session.sender.try_send(Box::new(ToAgent { message })));
+    }
 }
 
 /// Returns what the newest attempt of `selection` has not uploaded. `None` if it is still running, or if
@@ -79,7 +109,7 @@ mod tests {
     use runyard_state::entity::TaskResult;
     use runyard_state::{Command, SealChannel, SealSegment};
     use runyard_test_state::{StateFixture, task};
-    use runyard_types::{Digest, WorkerKey};
+    use runyard_types::Digest;
 
     use super::*;
 

@@ -20,6 +20,7 @@ use tonic::Status;
 
 use super::curve_query::{CurveQuery, curve_message};
 use super::mlflow_runs;
+use super::series_uploads::request_uploads;
 use super::target::{
     CurveTarget, attempt_selection, curve_error_to_status, last_metric_values,
     selection_has_last_values,
@@ -72,6 +73,10 @@ pub(super) fn compared_tasks(
             ));
         }
         included_tasks.extend(tasks.into_iter().take(query.tasks_per_stage_max));
+    }
+
+    if !query.is_summary_only {
+        request_uploads(&target.ctx.soft_state, included_tasks.iter().map(|it| it.task));
     }
 
     let mut builder = ComparedRunBuilder {

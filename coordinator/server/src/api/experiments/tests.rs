@@ -6,6 +6,7 @@ use std::sync::Arc;
 use runyard_blobs::BlobStore;
 use runyard_blobs::segment::{SegmentManifest, SegmentRecord, SegmentRef, SegmentWriter};
 use runyard_history::read_model_updater;
+use runyard_proto::agent::{CurvesViewed, Hello, to_agent};
 use runyard_proto::v1::runs_server::Runs as _;
 use runyard_proto::v1::{ComparedRun, MetricsRequest};
 use runyard_replication::ArchiveRecord;
@@ -124,6 +125,28 @@ async fn found(server: &TestServer, filter: &str, mlflow: bool) -> Result<Vec<St
         SearchRunsRequest { filter: filter.into(), order_by, mlflow, ..Default::default() };
     let page = search::search(&server.ctx, request).await?;
     Ok(page.items.into_iter().map(|item| item.target).collect())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reading_a_running_curve_asks_its_agent_for_new_points() {
+    let mut env = StateFixture::new();
+    env.node("n1", &[]);
+    env.submit(PIPELINE);
+    env.queue("t-1/train", Vec::new());
+    env.place("t-1/train", &["n1"]);
+    let dir = tempfile::tempdir().expect("a folder");
+    let server = TestServer::start_with_state(env.state, dir).await;
+    server.ctx.replicated.linearizable_view().await.expect("it leads");
+    let (sender, mut messages) = tokio::sync::mpsc::channel(8);
+    server.ctx.soft_state.open_session(&"n1".parse().expect("a name"), sender, &Hello::default());
+
+    compare(&server, CompareRunsRequest { summary_only: true, ..targets(&["t-1"]) }).await;
+    messages.try_recv().expect_err("a summary has no points");
+
+    compare(&server, targets(&["t-1"])).await;
+    let viewed = CurvesViewed { project: "default".into(), workers: vec!["t-1/train.1:0".into()] };
+    let asked = messages.try_recv().expect("a message");
+    assert_eq!(asked.message, Some(to_agent::Message::CurvesViewed(viewed)));
 }
 
 #[tokio::test(flavor = "multi_thread")]
