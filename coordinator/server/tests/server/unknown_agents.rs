@@ -1,8 +1,9 @@
 //! Tests orphaned workers, agents that are ahead of the log, and removed nodes.
 
 use runyard_proto::agent::{Hello, Phase};
-use runyard_proto::v1::{RemoveNodeRequest, StopOrphanRequest};
+use runyard_proto::v1::{EventsRequest, RemoveNodeRequest, StopOrphanRequest};
 use runyard_testkit::wait_for_async;
+use tokio_stream::StreamExt as _;
 use tonic::Code;
 
 use crate::common::{DEADLINE, Group, Session, hello, report};
@@ -44,6 +45,15 @@ async fn f28_orphaned_worker_is_listed_and_kept_until_explicitly_stopped() {
     assert_eq!((set.tombstones[0].key.as_str(), set.tombstones.len()), (ORPHAN, 1));
     assert_eq!(set.tombstones[0].project, "default");
     assert!(set.tombstones[0].reason.ends_with(": of the old group"), "{set:?}");
+
+    // A user of another project gets the node's events, but none about its orphans.
+    group.grant("bob", "viewer", "vision").await;
+    let bob = crate::roles::token(&group, "bob", "", "").await;
+    let request = EventsRequest { project: "vision".into(), ..EventsRequest::default() };
+    let seen = group.runs(&bob).events(request).await.expect("events").into_inner();
+    let kinds: Vec<String> = seen.map(|event| event.expect("an event").kind).collect().await;
+    assert!(kinds.iter().any(|kind| kind == "node.joined"), "{kinds:?}");
+    assert!(kinds.iter().all(|kind| !kind.starts_with("node.orphan")), "{kinds:?}");
 
     session.report(report(ORPHAN, Phase::Released)).await;
     wait_orphans(&group, &[]).await;

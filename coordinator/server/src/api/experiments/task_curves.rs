@@ -62,7 +62,7 @@ pub(super) fn compared_tasks(
     let summary =
         SearchRow { message: target_summary(state, &resolved, run), values }.into_message();
 
-    let mut included_tasks = Vec::new();
+    let mut included_tasks: Vec<NamedTask<'_>> = Vec::new();
     for mut tasks in stages {
         tasks.retain(|named_task| may_have_curves(named_task.task));
         if let Some(first_omitted) = tasks.get(query.tasks_per_stage_max) {
