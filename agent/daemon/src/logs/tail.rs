@@ -78,7 +78,7 @@ async fn feed(ctx: &Arc<TailContext>, request: &TailRequest, sender: mpsc::Sende
         return stream_agent_log(&ctx.agent_log, request, sender).await;
     }
 
-    let Some(handle) = find_worker(&ctx.registry, &request.project, &request.worker) else {
+    let Some(handle) = find_worker(ctx, &request.project, &request.worker) else {
         return;
     };
     let mut tail = LogTailer { offset: request.from, handle, reader: None };
@@ -141,20 +141,14 @@ async fn stream_agent_log(
 
 /// Has the workers' waiting metrics sealed early. Curves have no live tail.
 pub(crate) fn mark_curves_viewed(ctx: &TailContext, viewed: &CurvesViewed) {
-    for worker in &viewed.workers {
-        if let Some(handle) = find_worker(&ctx.registry, &viewed.project, worker) {
-            handle.is_curve_viewed.store(true, Ordering::Relaxed);
-        }
+    for handle in viewed.workers.iter().filter_map(|it| find_worker(ctx, &viewed.project, it)) {
+        handle.is_curve_viewed.store(true, Ordering::Relaxed);
     }
 }
 
-fn find_worker(
-    registry: &WorkerRegistry,
-    project: &str,
-    worker: &str,
-) -> Option<Arc<WorkerHandle>> {
+fn find_worker(ctx: &TailContext, project: &str, worker: &str) -> Option<Arc<WorkerHandle>> {
     let project = ProjectName::new(project).ok()?;
-    registry.get(&WorkerKey::parse(&project, worker).ok()?)
+    ctx.registry.get(&WorkerKey::parse(&project, worker).ok()?)
 }
 
 fn to_log_part(record: SegmentRecord) -> LogPart {
