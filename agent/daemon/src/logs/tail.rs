@@ -78,9 +78,7 @@ async fn feed(ctx: &Arc<TailContext>, request: &TailRequest, sender: mpsc::Sende
         return stream_agent_log(&ctx.agent_log, request, sender).await;
     }
 
-    let Some(handle) = find_worker(ctx, &request.project, &request.worker) else {
-        return;
-    };
+    let Some(handle) = find_worker(ctx, &request.project, &request.worker) else { return };
     let mut tail = LogTailer { offset: request.from, handle, reader: None };
     let mut output = tail.handle.events.output.subscribe();
     let mut state = tail.handle.events.state.subscribe();
