@@ -13,6 +13,7 @@ mod registry;
 mod releases;
 mod run;
 mod runs;
+mod same_as_cli;
 
 use std::ops::{Deref, DerefMut};
 use std::path::PathBuf;
