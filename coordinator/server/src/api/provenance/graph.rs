@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use runyard_pipeline::Source;
 use runyard_proto::v1::{LineageGraph, LineageNode, LineageReader, LineageRemoval, TraceRequest};
 use runyard_state::State;
-use runyard_state::entity::{Ancestor, ModelVersion, Revision};
+use runyard_state::entity::{Ancestor, ModelVersion, Revision, TaskState};
 use runyard_types::states::RemovalState;
 use runyard_types::{DeploymentName, ProjectName, TaskKey};
 
@@ -167,7 +167,7 @@ impl ProjectRecords<'_> {
         (self.nodes(&derived), self.nodes(&judged))
     }
 
-    /// Returns the runs that have the dataset version `subject` as an input, newest first.
+    /// Returns the runs with a stage that has read the dataset version `subject`, newest first.
     fn readers(&self, subject: &LineageItem) -> Vec<LineageReader> {
         let LineageItem::Data(Ancestor::Dataset { name, version }) = subject else {
             return Vec::new();
@@ -181,6 +181,11 @@ impl ProjectRecords<'_> {
                     matches!(&input.source, Source::Dataset(dataset) if dataset.name == *name)
                         && pin().is_some_and(|pin| pin.number == *version)
                 })
+            });
+            // A cached result and a gate have no attempt. A holdout that was skipped has read nothing.
+            let stages = stages.filter(|stage| {
+                let mut tasks = self.state.stage_tasks(&run.project, &run.name, &stage.name);
+                tasks.any(|task| !task.attempts.is_empty() || task.state == TaskState::Succeeded)
             });
             let stages: Vec<_> = stages.map(|stage| stage.name.to_string()).collect();
             if !stages.is_empty() {
@@ -442,6 +447,31 @@ mod tests {
             ["deployment://digits@1", "model://tuned@1", "model://tuned@2", "model://tuned@3"]
         );
         assert_eq!(ids(&traced(&env, "digits").upstream), ["model://digits@1"]);
+    }
+
+    #[test]
+    fn only_stages_that_have_started_count_as_readers() {
+        let mut env = StateFixture::new();
+        env.node("n1", &[]);
+        let root = Digest::of(b"rows");
+        env.ok(runyard_state::Command::AddDatasetVersion(Box::new(
+            runyard_state::AddDatasetVersion {
+                project: ProjectName::default_project(),
+                dataset: "rows".parse().expect("a name"),
+                content: runyard_state::VersionContent { root, bytes: 1, files: 1 },
+                in_place: None,
+                base: None,
+                message: String::new(),
+                principal: "ann".into(),
+            },
+        )));
+        let stage = "{ run: x, inputs: { i: 'dataset://rows' } }";
+        env.submit(&format!("version: 3\nname: t\nstages: {{ a: {stage}, b: {stage} }}\n"));
+        assert_eq!(traced(&env, "dataset://rows@1").read_by_total, 0);
+
+        env.queue("t-1/a", Vec::new());
+        env.place("t-1/a", &["n1"]);
+        assert_eq!(traced(&env, "dataset://rows@1").read_by[0].stages, ["a"]);
     }
 
     #[test]
