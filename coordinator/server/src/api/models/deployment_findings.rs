@@ -7,7 +7,7 @@ use runyard_types::FrozenText;
 use runyard_types::states::DeploymentHealth;
 
 const FAIL: &str = "fail";
-const WARN: &str = "warn";
+pub(super) const WARN: &str = "warn";
 const NOTE: &str = "note";
 const FAILED_ROLLOUTS_MAX: usize = 3;
 
@@ -59,18 +59,19 @@ fn findings(view: &v1::Deployment) -> Vec<Finding> {
     let failures = view.failed_rollouts().take(FAILED_ROLLOUTS_MAX);
     all.extend(failures.filter_map(|revision| failed_rollout(view, revision)));
 
-    // Each deployment has two lines, and this one's may be among them.
-    let mut lines = view.still_serving.iter().cloned();
-    while let (Some(text), Some(remedy)) = (lines.next(), lines.next()) {
-        if all.iter().all(|it| it.text != text) {
-            all.push(Finding { remedy, ..finding(WARN, text) });
-        }
-    }
+    let own = view.stopped_release.as_ref().map(|it| &it.text);
+    all.extend(still_serving(&view.still_serving).filter(|it| own != Some(&it.text)));
 
     let level = if view.rollout.is_some() { NOTE } else { WARN };
     all.extend(view.production_differences.iter().map(|text| finding(level, text.clone())));
     all.sort_by_key(|it| (it.level != FAIL, it.level != WARN));
     all
+}
+
+/// Converts the lines of `State::describe_remaining_deployments`: two for each deployment.
+pub(super) fn still_serving(lines: &[String]) -> impl Iterator<Item = Finding> {
+    let pairs = lines.as_chunks::<2>().0.iter().cloned();
+    pairs.map(|[text, remedy]| Finding { remedy, ..finding(WARN, text) })
 }
 
 fn health(view: &v1::Deployment) -> Option<Finding> {
@@ -111,7 +112,7 @@ fn label(revision: &v1::Revision) -> String {
     }
 }
 
-fn finding(level: &str, text: String) -> Finding {
+pub(super) fn finding(level: &str, text: String) -> Finding {
     Finding { level: level.to_owned(), text, remedy: String::new() }
 }
 

@@ -144,10 +144,11 @@ pub(super) fn newer_target_note(deployment: &Deployment, from: u32) -> Option<St
 pub(super) fn original_number(deployment: &Deployment, revision: &Revision) -> u32 {
     let release_of = |revision: &Revision| revision.release.as_ref().map(|release| release.number);
     let original = deployment.current_revisions().iter().find(|earlier| {
+        // The specs come last, because each comparison copies one.
         revision.may_be_restart()
             && earlier.state.has_served()
-            && earlier.spec.for_restart() == revision.spec
             && release_of(earlier) == release_of(revision)
+            && earlier.spec.for_restart() == revision.spec
     });
 
     original.unwrap_or(revision).number

@@ -7,6 +7,7 @@ use runyard_state::entity::{Model, Release};
 use runyard_state::{ReleaseSubject, State};
 use runyard_types::states::{ReleaseState, VersionStatus};
 
+use super::deployment_findings::{WARN, finding, still_serving};
 use super::releases::metric_message;
 
 /// A model's releases by version, each list newest first.
@@ -92,22 +93,12 @@ pub(super) fn complete<'v>(
 /// Names the deployments that still serve a stopped release, and the aliases whose deployments differ.
 pub(super) fn findings(state: &State, model: &Model) -> Vec<v1::Finding> {
     let Model { project, name, .. } = model;
-    let warning = |text, remedy| v1::Finding { level: "warn".to_owned(), text, remedy };
-
-    // Each deployment has two lines: the finding, and its remedy.
-    let mut lines =
-        state.describe_remaining_deployments(project, ReleaseSubject::Model(name)).into_iter();
-    let mut findings = Vec::new();
-    while let (Some(text), Some(remedy)) = (lines.next(), lines.next()) {
-        findings.push(warning(text, remedy));
-    }
-
+    let lines = state.describe_remaining_deployments(project, ReleaseSubject::Model(name));
     let aliases: BTreeSet<_> = state.releases_of(project, name).map(|it| &it.model).collect();
     let differences = aliases
         .into_iter()
         .filter_map(|alias| state.describe_production_difference(project, alias));
-    findings.extend(differences.map(|text| warning(text, String::new())));
-    findings
+    still_serving(&lines).chain(differences.map(|text| finding(WARN, text))).collect()
 }
 
 #[cfg(test)]
