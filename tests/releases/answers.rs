@@ -129,6 +129,18 @@ impl RecordedAnswer {
                     address.as_str().unwrap_or_default().replace(&project_suffix, "/").into();
             }
         }
+        // A corrected result: before 0.7.0, a revision that a rollback restarted named no run.
+        if self.command.starts_with("deploy get")
+            && !cluster.release.is_since("0.7.0")
+            && let Some(revisions) = recorded.get_mut("revisions").and_then(Value::as_array_mut)
+            && let Some(first_run) = revisions.first().map(|first| first["run"].clone())
+        {
+            for (at, revision) in revisions.iter_mut().enumerate() {
+                if revision["run"] == "" && current["revisions"][at]["run"] == first_run {
+                    revision["run"] = first_run.clone();
+                }
+            }
+        }
         reword(&mut recorded, "");
         let differences = value_differences(&recorded, &current, "", &masked).into_iter();
         differences.map(|difference| format!("`{}`: {difference}", self.command)).collect()
