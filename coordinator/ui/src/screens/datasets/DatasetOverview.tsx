@@ -1,8 +1,8 @@
 // One dataset: its versions, and the pipelines that a new one starts.
 
 import { useRpc, type DataFiring, type Dataset, type DatasetVersion } from "../../api";
-import { Age, Card, Chip, DataTable, EmptyState, Loaded, Message, Page, StateBadge, type Column } from "../../components";
-import { formatBytes, formatCount } from "../../format";
+import { Age, Card, Chip, DataTable, EmptyState, Facts, Loaded, Message, Page, StateBadge, type Column } from "../../components";
+import { formatBytes, formatCount, formatDuration } from "../../format";
 import { links } from "../../router";
 import { describeRows } from "../deployments/capture";
 import { LineageCard } from "../models/Lineage";
@@ -19,6 +19,7 @@ export function DatasetOverview({ name }: { name: string }) {
       <Loaded query={query}>
         {(dataset) => (
           <>
+            <Expiry dataset={dataset} />
             <CompareVersions dataset={dataset} />
             <VersionTable dataset={dataset} />
             {dataset.latest > 0 && <LineageCard title={`Lineage of version ${dataset.latest}`} reference={`dataset://${name}@${dataset.latest}`} />}
@@ -34,6 +35,23 @@ export function DatasetOverview({ name }: { name: string }) {
 function CapturedFrom({ dataset: { captured_from: deployment, is_recording: isRecording } }: { dataset: Dataset }) {
   if (!isRecording) return <>Captured from deployment {deployment}, which no longer adds rows</>;
   return <>Captured from deployment <a href={links.deployment(deployment)}>{deployment}</a></>;
+}
+
+/** Shows how a captured dataset expires, and what keeps its listed versions beyond that. */
+export function Expiry({ dataset: { expiry, versions } }: { dataset: Dataset }) {
+  if (!expiry) return null;
+  const postponed = expiry.postponed.filter(({ version }) => versions.some((it) => it.version === version));
+  return (
+    <Card title="Expiry" class="dataset-expiry">
+      <Facts
+        items={[
+          ["Keeps rows", formatDuration(expiry.keep_ms)],
+          ["Last expired", expiry.expired.map((version) => `@${version}`).join(", ")],
+          ["Past expiry", postponed.length > 0 && <Message text={postponed.map((it) => `@${it.version}, kept by ${it.kept_by}`).join("\n")} />],
+        ]}
+      />
+    </Card>
+  );
 }
 
 /** Returns a version's message, or the rows of a captured one. */

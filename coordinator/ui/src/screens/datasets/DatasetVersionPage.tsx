@@ -8,7 +8,7 @@ import { links } from "../../router";
 import { LineageCard } from "../models/Lineage";
 import { RunLink, ShortHash, SLOW_POLL } from "../models/shared";
 import { InPlaceFiles } from "./DatasetDiff";
-import { DatasetAliases, describeVersion } from "./DatasetOverview";
+import { DatasetAliases, describeVersion, Expiry } from "./DatasetOverview";
 
 /** `selector` is a number, an alias or `latest`. */
 export function DatasetVersionPage({ name, selector }: { name: string; selector: string }) {
@@ -21,6 +21,7 @@ export function DatasetVersionPage({ name, selector }: { name: string; selector:
       badge={query.data && version && <DatasetAliases dataset={query.data} version={version.version} />}
       cli={["datasets", "get", `${name}@${selector}`]}
     >
+      {query.data && <Expiry dataset={query.data} />}
       <Loaded query={query}>{() => version && <VersionDetails reference={`${name}@${version.version}`} version={version} />}</Loaded>
     </Page>
   );

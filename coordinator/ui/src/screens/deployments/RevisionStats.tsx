@@ -8,9 +8,11 @@ import { describeFailures, total } from "./outcomes";
 import { Percentile, readyReplicas, RequestCount, ServedModels, SuccessRate } from "./parts";
 import { hasGatewayTraffic } from "./status";
 import { formatTokens } from "./tokens";
-import { usageOf } from "./usage";
+import { usageOf, usageStart } from "./usage";
 
-export const USAGE_POLL = { intervalMs: 10_000 };
+export function useUsage(isNeeded = true) {
+  return useRpc("Fleet/GetUsage", isNeeded ? { since_ms: usageStart(Date.now()) } : null, { intervalMs: 10_000 }).data;
+}
 
 export function RevisionStats({ deployment, revision }: { deployment: Deployment; revision: Revision }) {
   const { published, health } = deployment;
@@ -18,7 +20,7 @@ export function RevisionStats({ deployment, revision }: { deployment: Deployment
   const isLive = number === deployment.serving_revision;
   const hasTraffic = hasGatewayTraffic(deployment);
   const git = useRpc("Runs/Get", run && commit ? { run } : null, { intervalMs: 0 }).data?.git;
-  const { data } = useRpc("Fleet/GetUsage", isLive && hasTraffic ? {} : null, USAGE_POLL);
+  const data = useUsage(isLive && hasTraffic);
   const usage = usageOf(data, deployment);
   const hasTokens = usage && usage.prompt_tokens + usage.completion_tokens + usage.uncounted_answers > 0;
   const isStreamed = tokens && total(tokens.first_token_ms) > 0;

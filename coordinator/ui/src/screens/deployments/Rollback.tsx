@@ -37,7 +37,7 @@ export function RollbackButton({ deployment, to }: { deployment: Deployment; to?
       {effect}
       {!to && target?.state === "warm" && " If that only repeats the current release, the last release that differs takes over instead."}
       {target?.model_root !== from.model_root &&
-        ` ${target ? "" : "If that has another model, "}${from.model}@${from.model_version} is marked as rolled back and kept out of deployments.`}
+        ` ${target ? "" : "If that has another model, "}${from.model}@${from.model_version} is marked as rolled back. Other deployments that serve it keep serving it.`}
       {to && " If the target's model was rolled back earlier, a reason allows it again."}
       {deployment.pins.length === 0 && <p>If no pin appears afterwards, press Pin, or a commit or new data can undo the rollback.</p>}
     </ActionButton>

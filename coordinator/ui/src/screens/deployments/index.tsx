@@ -7,7 +7,7 @@ import { formatCount } from "../../format";
 import { links } from "../../router";
 import { DeploymentPage } from "./DeploymentPage";
 import { DeploymentBadges, ModelLink, Percentile, readyReplicas, SuccessRate, TrafficSplit } from "./parts";
-import { USAGE_POLL } from "./RevisionStats";
+import { useUsage } from "./RevisionStats";
 import { servingRevision } from "./rollout";
 import { byUrgency, hasGatewayTraffic } from "./status";
 import { usageOf } from "./usage";
@@ -36,7 +36,7 @@ const columns = (usage: UsageResponse | undefined): Column<Deployment>[] => [
   { key: "model", title: "Serving", render: ofServing((it) => <ModelLink revision={it} />) },
   { key: "traffic", title: "Traffic", render: (it) => hasGatewayTraffic(it) && <TrafficSplit deployment={it} /> },
   { key: "replicas", title: "Ready", numeric: true, render: ofServing((it, { published }) => !published && readyReplicas(it)) },
-  { key: "requests", title: "Requests", numeric: true, render: (it) => usage?.requests && hasGatewayTraffic(it) && formatCount(usageOf(usage, it)?.requests ?? 0) },
+  { key: "requests", title: "Requests, 30 d", numeric: true, render: (it) => usage?.requests && hasGatewayTraffic(it) && formatCount(usageOf(usage, it)?.requests ?? 0) },
   { key: "success", title: "Succeeded", numeric: true, render: ofServing((it, { health }) => <SuccessRate revision={it} health={health} />) },
   { key: "p95", title: "p95", numeric: true, render: ofServing((it) => <Percentile revision={it} percent={95} />) },
   { key: "problem", title: "", wide: true, class: "warn deployment-concern", render: (it) => <Concern deployment={it} /> },
@@ -44,7 +44,7 @@ const columns = (usage: UsageResponse | undefined): Column<Deployment>[] => [
 
 function DeploymentList() {
   const query = useRpc("Models/ListDeployments", {});
-  const usage = useRpc("Fleet/GetUsage", {}, USAGE_POLL).data;
+  const usage = useUsage();
   const empty = <EmptyState title="No deployments yet">A stage with <code>deploy:</code> serves a model, and rolls each new version out behind a canary.</EmptyState>;
   return (
     <Page title="Deployments" cli={["deploy", "ls"]}>

@@ -7,7 +7,7 @@ import { describeFailures } from "./outcomes";
 import { chosenTab } from "./tabs";
 import { formatTokens } from "./tokens";
 import { liveValue, newestPoints, releaseTrends } from "./trend";
-import { usageOf } from "./usage";
+import { usageOf, usageStart } from "./usage";
 
 const deployment = (fields: object) => ({ state: "serving", revisions: [], pins: [], ...fields }) as unknown as Deployment;
 const release = (state: string, value: number, metric = "f1") => ({ state, metrics: ["overall", "slices"].map((check) => ({ check, metric, value })) }) as Release;
@@ -30,6 +30,7 @@ test("requests and tokens are the deployment's sums in the usage report", () => 
   const chat = deployment({ project: "p", name: "chat" });
   assert.deepEqual(usageOf({ requests: { items } } as UsageResponse, chat), { requests: 6, prompt_tokens: 10, completion_tokens: 14, uncounted_answers: 0 });
   assert.equal(usageOf({} as UsageResponse, chat), undefined);
+  assert.equal(usageStart(Date.parse("2026-03-31T15:00Z")), Date.parse("2026-03-01T00:00Z"));
 });
 
 test("a link without a tab leads to what it names", () => {

@@ -4,6 +4,13 @@ import type { Deployment, RequestUsage, UsageResponse } from "../../api/types";
 
 type UsageTotals = Omit<RequestUsage, "project" | "key" | "deployment" | "adapter">;
 
+const DAY_MS = 86_400_000;
+
+/** Returns the start of the default period of `runyard usage`: the UTC day of 30 days ago. */
+export function usageStart(nowMs: number): number {
+  return (Math.floor(nowMs / DAY_MS) - 30) * DAY_MS;
+}
+
 /** Adds up the deployment's keys and adapters. Undefined if the cluster records no requests yet. */
 export function usageOf(usage: UsageResponse | undefined, { project, name }: Deployment): UsageTotals | undefined {
   const items = usage?.requests?.items.filter((it) => it.project === project && it.deployment === name);

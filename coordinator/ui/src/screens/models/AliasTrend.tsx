@@ -5,7 +5,7 @@ import { Card, LineChart, Loaded, Segmented } from "../../components";
 import { links, useParam } from "../../router";
 import { formatExact, formatValue } from "../gate/figures";
 import { aliasMoves, type AliasMove } from "./aliasMoves";
-import { loadEvents, SLOW_POLL } from "./shared";
+import { loadEvents, SLOW_POLL, useVersionsBefore } from "./shared";
 
 const MOVES_SHOWN = 30;
 const CHARTS_SHOWN = 6;
@@ -22,7 +22,7 @@ export function AliasTrend({ model, alias }: { model: Model; alias: Alias }) {
   const [, setAlias] = useParam("alias");
   const events = useQuery(["alias-trend", model.name, alias.name, alias.revision], (signal) => loadEvents(`${model.name}@${alias.name}`, signal), { intervalMs: 0 });
   // `model` may hold a page of older versions.
-  const versions = useRpc("Models/GetModel", { name: model.name, before: 0 }, SLOW_POLL).data?.versions ?? model.versions;
+  const versions = useRpc("Models/GetModel", useVersionsBefore() > 0 ? { name: model.name } : null, SLOW_POLL).data?.versions ?? model.versions;
   const score = (move: AliasMove): ScoredMove => ({ ...move, target: versions.find((it) => it.version === move.version) });
   const choice = model.aliases.length > 1 && (
     <Segmented label="Alias" options={model.aliases.map((it) => [it.name, it.name])} value={alias.name} onChange={setAlias} />

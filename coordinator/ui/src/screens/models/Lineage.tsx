@@ -54,7 +54,7 @@ function listOf(name: string, items: ComponentChildren[], total: number): Compon
   return total > 0 && (
     <div class={`lineage-${name}`}>
       {shown.map((item, index) => <div key={index}>{item}</div>)}
-      {total > shown.length && <div class="muted">and {formatCount(total - shown.length)} more; the command lists them</div>}
+      {total > shown.length && <div class="muted">and {formatCount(total - shown.length)} more</div>}
     </div>
   );
 }

@@ -51,7 +51,7 @@ export function Explanation({ run, group: { target, stage, task, alike } }: { ru
   );
 }
 
-function WaitDetails({ why }: { why: WhyResponse }) {
+export function WaitDetails({ why }: { why: WhyResponse }) {
   if (!why.position && !why.cheapest_change && why.holders.length === 0) return null;
   const holders = (
     <>
