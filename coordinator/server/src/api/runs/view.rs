@@ -17,7 +17,7 @@ use runyard_leader::reports::checkpoints;
 use runyard_leader::scheduling::demands::demand;
 use runyard_leader::soft_state::LeaderSoftState;
 use runyard_leader::sweep::{TrialStatus, TrialSummary, summarize_sweep};
-use runyard_pipeline::{FanOut, Preparation, Tune};
+use runyard_pipeline::{Preparation, Tune};
 use runyard_proto::agent::{Phase, WorkerReport};
 use runyard_proto::v1;
 use runyard_state::State;
@@ -113,21 +113,6 @@ pub(crate) fn run(state: &State, soft_state: &LeaderSoftState, run: &Run) -> v1:
     with_reason_label(view)
 }
 
-/// Returns a task's key. Until a `for-each` stage has its shards, one task stands for them, and has
-/// the stage's key.
-pub(super) fn shown_key(state: &State, task: &Task) -> String {
-    let is_sharded = || {
-        let run = task.key.run().and_then(|run| state.run(&task.key.project, run));
-        let stage = run.and_then(|run| run.definition_of(task));
-        stage.is_some_and(|stage| matches!(stage.fan_out(), FanOut::Shards(_)))
-    };
-    if task.shard.is_none() && task.state != TaskState::Succeeded && is_sharded() {
-        task.key.parent.to_string()
-    } else {
-        task.key.to_string()
-    }
-}
-
 /// How long a task waits for an autoscaled deployment to become idle, before that is worth a warning.
 const IDLE_WAIT_MS: u64 = 5 * 60_000;
 
@@ -193,7 +178,7 @@ fn task(state: &State, soft_state: &LeaderSoftState, task: &Task) -> v1::Task {
         .map(|key| is_built_in.then(|| values.remove(key)).flatten().unwrap_or_default());
 
     v1::Task {
-        key: shown_key(state, task),
+        key: task.key.to_string(),
         exception: diagnosis::exception(task).unwrap_or_default(),
         label: task.label.clone(),
         state: task_state_label(state, task, last_attempt),
@@ -543,7 +528,6 @@ mod tests {
     /// Submits a matrix `a` of five tasks, and a stage that needs it. Queues the matrix.
     fn matrix_fixture(fail_fast: bool) -> StateFixture {
         let mut env = StateFixture::new();
-        env.state.version = runyard_state::STATE_VERSION;
         env.node("n1", &[]);
         env.submit(&format!(
             "version: 3\nname: t\nstages:\n  b: {{ run: x, needs: a }}\n  \
@@ -590,15 +574,5 @@ mod tests {
         let counts: Vec<_> =
             stage.task_counts.iter().map(|it| (it.state.as_str(), it.tasks)).collect();
         assert_eq!(counts, [("failed", 1), ("cancelled", 4)]);
-    }
-
-    #[test]
-    fn stage_without_its_shards_shows_no_task_that_looks_like_one() {
-        let mut env = StateFixture::new();
-        env.submit(
-            "version: 3\nname: t\nstages:\n  split: { run: x, outputs: { parts: out } }\n  \
-             embed: { run: x, inputs: { part: split.parts }, for-each: part }\n",
-        );
-        assert_eq!(only_run(&env).stages[1].tasks[0].key, "t-1/embed");
     }
 }

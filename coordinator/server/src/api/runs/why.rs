@@ -79,7 +79,7 @@ pub(super) fn why(
         .ok_or_else(|| Status::not_found(format!("`{}` has no tasks", request.target)))?;
 
     let mut response = WhyResponse {
-        task: super::view::shown_key(state, task),
+        task: task.key.to_string(),
         state: task.state.as_str().to_owned(),
         nodes_total: state.nodes.size() as u32,
         hang: diagnosis::latest_hang(&tasks),

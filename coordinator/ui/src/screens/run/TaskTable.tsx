@@ -7,7 +7,7 @@ import { entryOf, formatCount, formatNumber, plural } from "../../format";
 import { hrefWith, links, setParams, useParam } from "../../router";
 import { usePagedRows } from "./Pager";
 import { describeSweep } from "./PipelineGraph";
-import { describeCounts, hasFailed, matchingTasks, nodesOf, shortKey, sortedEntries, stageState, stageTimes, taskName, taskState } from "./tasks";
+import { describeCounts, hasFailed, matchingTasks, nodesOf, shownKey, sortedEntries, stageState, stageTimes, taskName, taskState } from "./tasks";
 
 /** A larger stage is one row, followed by its notable tasks. */
 const STAGE_TASKS_MAX = 8;
@@ -122,7 +122,7 @@ function commonColumns(run: Run): Column<TaskRow>[] {
   const nodes = ({ task }: TaskRow) => nodesOf(task?.attempts.at(-1));
   const times = ({ stage, task }: TaskRow) => (task ? { startedMs: task.started_ms, endedMs: task.ended_ms || task.attempts.at(-1)?.ended_ms || 0 } : stageTimes(stage));
   const name = ({ stage, task }: TaskRow) => task
-    ? <><a href={hrefWith({ task: task.key })}>{shortKey(task.key)}</a> <span class="muted" title={task.label}>{task.label}</span></>
+    ? <><a href={hrefWith({ task: task.key })}>{shownKey(task)}</a> <span class="muted" title={task.label}>{task.label}</span></>
     : <a href={links.run(run.name, { stage: stage.name })}>{stage.name} <span class="muted">({plural(stage.tasks.length, "task")})</span></a>;
   return [
     { key: "task", title: "Task", render: (row) => <div class="truncate run-task-name">{name(row)}</div>, sort: ({ task }) => task?.key },

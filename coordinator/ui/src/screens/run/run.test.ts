@@ -5,7 +5,7 @@ import type { Attempt, Git, KeptFiles, Run, Stage, Task, Worker } from "../../ap
 import { sortRows } from "../../components/sorting";
 import { describeKeptSize, downloadArguments, keptEntries } from "./keptFiles";
 import { forgeLinks } from "./origin";
-import { defaultLogTask, directParents, findByKey, isSettled, rankTasks, runTimes } from "./tasks";
+import { defaultLogTask, directParents, findByKey, isSettled, rankTasks, runTimes, taskName } from "./tasks";
 import { axisTicks, buildTimeline } from "./timeline";
 
 function attempt(key: string, [placed_ms, started_ms, ended_ms]: number[], outcome = ""): Attempt {
@@ -42,6 +42,11 @@ test("a long list starts with the failed shard and the run's final task", () => 
   const shards = Array.from({ length: 300 }, (_, index) => task(`a[${index}]`, index === 250 ? "failed" : "succeeded"));
   const ranks = rankTasks(run("failed", [stage("a", "failed", shards), stage("merge", "succeeded", [task("merge", "succeeded")])]));
   assert.deepEqual(sortRows([...ranks], ([, rank]) => rank).slice(0, 3).map(([{ key }]) => key), ["r-1/a[250]", "r-1/merge", "r-1/a[0]"]);
+});
+
+test("a stage without its shards shows no task that looks like one", () => {
+  const tasks = [task("embed[0]", "waiting"), task("embed[0]", "queued", { label: "cats" }), task("tune[0]", "queued", { trial: "queued" })];
+  assert.deepEqual(tasks.map(taskName), ["embed", "embed[0] cats", "tune[0]"]);
 });
 
 test("a run's duration includes its work before a retry", () => {

@@ -31,9 +31,14 @@ export function shortKey(key: string): string {
   return key.slice(key.indexOf("/") + 1);
 }
 
+/** Returns a task's key within its run. The task that stands for unknown shards has no label, and is shown as its stage. */
+export function shownKey({ key, label, trial }: Task): string {
+  return label || trial ? shortKey(key) : shortKey(key).replace(/\[0\]$/, "");
+}
+
 /** Returns a name such as `train[2] seed=7`. */
 export function taskName(task: Task): string {
-  return `${shortKey(task.key)} ${task.label}`.trimEnd();
+  return `${shownKey(task)} ${task.label}`.trimEnd();
 }
 
 /** Returns the state to show: a trial's status, or `waiting_approval` for a gate that needs an approver. */
