@@ -78,8 +78,8 @@ pub(super) async fn add_logged_error(
 /// thousands of tasks, and the log shows the rest.
 fn from_last_frame(mut error: LoggedError) -> Option<LoggedError> {
     let last_frame = error.lines.iter().rposition(|line| line.starts_with("  File "))?;
-    let from_frame = error.lines.split_off(last_frame).into_iter();
-    let lines = from_frame.filter(|line| !line.starts_with("    ")).take(2).collect();
+    let mut from_frame = error.lines.split_off(last_frame).into_iter();
+    let lines = vec![from_frame.next()?, from_frame.find(|line| !line.starts_with(' '))?];
     Some(LoggedError { lines, at_ms: error.at_ms, ..LoggedError::default() })
 }
 

@@ -80,8 +80,9 @@ fn crashed_rank_is_taken_from_the_report_of_runyards_launchers() {
 
 #[test]
 fn error_of_a_single_process_is_its_last_frame_and_its_exception() {
+    let repeated = "  [Previous line repeated 996 more times]";
     let lines =
-        ["Traceback", "  File \"a.py\"", "  File \"b.py\"", "    f()", "KeyError: 1", "bye"];
+        ["  File \"a.py\"", "  File \"b.py\"", "    f()", repeated, "RecursionError", "bye"];
     let error = LoggedError { lines: lines.map(str::to_owned).into(), ..Default::default() };
-    assert_eq!(from_last_frame(error).expect("a frame").lines, [lines[2], lines[4]]);
+    assert_eq!(from_last_frame(error).expect("a frame").lines, [lines[1], lines[4]]);
 }
