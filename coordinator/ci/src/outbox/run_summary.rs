@@ -375,9 +375,8 @@ impl GateSummary {
 impl FailedTask {
     fn new(stage: &StageName, task: &Task) -> Self {
         let attempt = task.attempts.last();
-        // Of a single process, only the exception is stored, so its log says more.
-        let is_gang = attempt.is_some_and(|attempt| attempt.workers.len() > 1);
-        let error = task.result.rank_error.as_ref().filter(|it| is_gang || it.rank.is_some());
+        // Of a single process, only the last frame and the exception are stored. Its log says more.
+        let error = task.result.rank_error.as_ref().filter(|error| error.lines.len() > 2);
         let mut workers = attempt.into_iter().flat_map(|attempt| &attempt.workers);
 
         Self {
