@@ -276,7 +276,8 @@ async fn finish(
             is_failed_sweep(stage) || stage.tasks.iter().any(|task| task.first_failure.is_some())
         };
         let stages = run.stages.iter().filter(hides_cause).cloned().collect();
-        for tail in failure_logs::collect(client, &v1::Run { stages, ..Default::default() }).await {
+        let hidden = v1::Run { stages, task_groups: run.task_groups.clone(), ..Default::default() };
+        for tail in failure_logs::collect(client, &hidden).await {
             env.printer.note(&tail.text());
         }
 

@@ -8,17 +8,20 @@ use runyard_types::states::TaskStatus;
 
 const FAILED_ROWS_MAX: usize = 5;
 
-/// Returns a synthetic task with the stage's counts, and the first shards that have failed.
+/// Returns a synthetic task with the stage's counts, and a few failed shards, first one for each cause.
 pub(super) fn shard_rows<'a>(run: &v1::Run, stage: &'a v1::Stage) -> Vec<Cow<'a, v1::Task>> {
     let has_failed =
         |task: &&v1::Task| TaskStatus::parse(&task.state).is_some_and(TaskStatus::is_failure);
-    let failed = stage.tasks.iter().filter(has_failed);
+    let mut failed: Vec<_> = stage.tasks.iter().filter(has_failed).collect();
+    let groups = run.task_groups.iter().filter(|group| group.stage == stage.name);
+    let causes: Vec<_> = groups.take(FAILED_ROWS_MAX).map(|group| &group.target).collect();
+    failed.sort_by_key(|task| !causes.contains(&&task.key));
     let cached = stage.tasks.iter().filter(|task| task.cached).count();
     let succeeded = stage.tasks.iter().filter(|task| task.state == TaskStatus::Succeeded).count();
     let counts = [
         (succeeded - cached.min(succeeded), "ran"),
         (cached, "from the cache"),
-        (failed.clone().count(), "failed"),
+        (failed.len(), "failed"),
     ];
     let counts = counts.into_iter().filter(|(number, _)| *number > 0);
     let counts: String = counts.map(|(number, what)| format!(", {number} {what}")).collect();
@@ -33,6 +36,6 @@ pub(super) fn shard_rows<'a>(run: &v1::Run, stage: &'a v1::Stage) -> Vec<Cow<'a,
         ..Default::default()
     };
     std::iter::once(Cow::Owned(summary))
-        .chain(failed.take(FAILED_ROWS_MAX).map(Cow::Borrowed))
+        .chain(failed.into_iter().take(FAILED_ROWS_MAX).map(Cow::Borrowed))
         .collect()
 }

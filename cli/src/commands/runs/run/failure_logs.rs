@@ -13,7 +13,7 @@ use crate::commands::runs::logs::TailFilter;
 
 /// Number of lines shown per log.
 const LINES: usize = 10;
-/// Maximum number of logs shown. If more tasks failed, the first few are enough to start with.
+/// Maximum number of logs shown. If there are more causes, the first few are enough to start with.
 const TASKS_MAX: usize = 5;
 /// Maximum bytes shown per log, however long its lines are.
 const BYTES_MAX: usize = 4 << 10;
@@ -29,17 +29,15 @@ pub(super) struct FailureLogTail {
     pub(super) text: String,
 }
 
-/// Fetches the log tails of failed tasks, in stage order. A log that cannot be read is skipped,
-/// because the run's result does not depend on it.
+/// Fetches a log tail for each cause of failure that the coordinator has found. A log that cannot be
+/// read is skipped, because the run's result does not depend on it.
 pub(super) async fn collect(client: &Client, run: &v1::Run) -> Vec<FailureLogTail> {
-    let tasks =
-        run.stages.iter().flat_map(|stage| failed_tasks(stage).map(move |task| (stage, task)));
-    // A deploy stage has no attempts; its log is that of the replicas it started.
-    let tasks_with_logs =
-        tasks.filter(|(stage, task)| !task.attempts.is_empty() || stage.kind == "deploy");
+    let failures = run.task_groups.iter().filter(|group| group.kind == "failure");
+    let tasks: Vec<&v1::Task> =
+        failures.filter_map(|group| task_with_log(run, group)).take(TASKS_MAX).collect();
 
     let mut tails = Vec::new();
-    for (_, task) in tasks_with_logs.take(TASKS_MAX) {
+    for task in tasks {
         let first_failure = task.first_failure.as_ref();
         let (heading, text) = match first_failure.and_then(describe_first_rank_error) {
             Some((heading, lines)) => (heading, truncate_start(&lines.join("\n"))),
@@ -51,6 +49,14 @@ pub(super) async fn collect(client: &Client, run: &v1::Run) -> Vec<FailureLogTai
         tails.extend(text.map(|text| FailureLogTail { task: task.key.clone(), heading, text }));
     }
     tails
+}
+
+/// Returns the task whose log explains a group of failures.
+fn task_with_log<'a>(run: &'a v1::Run, group: &v1::TaskGroup) -> Option<&'a v1::Task> {
+    let stage = run.stages.iter().find(|stage| stage.name == group.stage)?;
+    let task = failed_tasks(stage).find(|it| stage.sweep.is_some() || it.key == group.target)?;
+    // A deploy stage has no attempts; its log is that of the replicas it started.
+    (!task.attempts.is_empty() || stage.kind == "deploy").then_some(task)
 }
 
 /// Returns a heading and the sanitized lines of the first failing rank's error, if it is known.
@@ -162,6 +168,7 @@ mod tests {
 
     use super::*;
 
+    /// Returns a run whose only group of failures names its last task.
     fn run(states: &[&str]) -> v1::Run {
         let task = |state: &&str| v1::Task {
             key: format!("digits-1/{state}"),
@@ -170,7 +177,9 @@ mod tests {
             ..Default::default()
         };
         let stage = v1::Stage { tasks: states.iter().map(task).collect(), ..Default::default() };
-        v1::Run { stages: vec![stage], ..Default::default() }
+        let target = stage.tasks.last().expect("a task").key.clone();
+        let group = v1::TaskGroup { kind: "failure".into(), target, ..Default::default() };
+        v1::Run { stages: vec![stage], task_groups: vec![group], ..Default::default() }
     }
 
     fn record(offset: u64, text: &str) -> Result<v1::LogRecord, tonic::Status> {
@@ -186,7 +195,7 @@ mod tests {
         script.logs.push_back(vec![record(0, &lines), record(at, "\u{1b}[31mred\u{1b}[0m")]);
         let client =
             Client::from_channel(FakeCoordinator::start(script).await.channel, None, "default");
-        let ends = collect(&client, &run(&["succeeded", "failed"])).await;
+        let ends = collect(&client, &run(&["succeeded", "error", "failed"])).await;
         let [end] = ends.as_slice() else { panic!("{ends:?}") };
         assert_eq!(end.task, "digits-1/failed");
         assert_eq!(end.text.lines().count(), 10, "{end:?}");
