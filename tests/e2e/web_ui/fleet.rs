@@ -46,6 +46,7 @@ fn fleet_shows_idle_unknown_and_stale_gpus_the_queue_and_shares() {
     ui.go("/fleet?tab=queue");
     ui.wait_for_text("Reserved for grid-1/train[");
     ui.wait_until("document.querySelector('.queue td.wide').innerText.includes('GPUs busy')");
+    ui.wait_for_text("Would help: ");
     for width in [390, 1280] {
         ui.resize(width, 1000);
         ui.wait_until(

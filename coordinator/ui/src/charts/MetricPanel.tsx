@@ -8,7 +8,7 @@ import { setParams } from "../router";
 import { seriesColor } from "../theme";
 import type { Range } from "./axes";
 import { LineChart } from "./LineChart";
-import { curvePoints, legendLabel, type Panel, type XAxis } from "./panels";
+import { curvePoints, legendLabel, outliersFirst, type Panel, type XAxis } from "./panels";
 
 /** Among several curves, the labels of more markers would cover each other. */
 const RESUME_MARKERS_MAX = 2;
@@ -80,8 +80,8 @@ export function BarPanel({ panel, highlight }: { panel: Panel; highlight: string
   const bars = panel.curves.map((one) => ({ ...one, value: one.curve.last?.value ?? NaN }));
   const finite = bars.map(({ value }) => value).filter(Number.isFinite);
   const [low, high] = [Math.min(0, ...finite), Math.max(0, ...finite)];
-  const median = [...finite].sort((a, b) => a - b)[finite.length >> 1] ?? 0;
-  const { shown, more } = useShortList(bars, ({ value }) => (Number.isFinite(value) ? -Math.abs(value - median) : -Number.MAX_VALUE));
+  const rank = outliersFirst(finite);
+  const { shown, more } = useShortList(bars, ({ value }) => rank(value));
   const percent = (length: number) => `${Number.isFinite(length) ? (100 * length) / (high - low || 1) : 0}%`;
   return (
     <section class="card panel">

@@ -1,6 +1,7 @@
 // The waiting tasks of all projects in scheduling order, each with the scheduler's reason.
 
-import type { QueueEntry, QueueReservation, QueueResponse } from "../../api";
+import { useState } from "preact/hooks";
+import { useRpc, type QueueEntry, type QueueReservation, type QueueResponse } from "../../api";
 import { Card, Chip, DataTable, Elapsed, EmptyState, Message, Notice, StateBadge, type Column } from "../../components";
 import { formatCount, formatDuration, plural } from "../../format";
 import { links, runOf, useParam } from "../../router";
@@ -8,11 +9,14 @@ import { describeRequest } from "./gpus";
 import { OTHER_PROJECTS, ProjectLink } from "./ProjectLink";
 
 const ENTRIES_SHOWN = 100;
+/** How many entries show their remedies without a click. Each takes several passes of the scheduler. */
+const ENTRIES_EXPLAINED = 5;
 
 const idOf = (entry: QueueEntry) => `${entry.project}/${entry.task}`;
 
 export function Queue({ queue }: { queue: QueueResponse }) {
   const [extent, setExtent] = useParam("entries");
+  const explained = queue.items.filter(({ reason }) => reason).slice(0, ENTRIES_EXPLAINED).map(idOf);
   const columns: Column<QueueEntry>[] = [
     { key: "position", title: "Position", numeric: true, class: "muted", render: (it) => (it.last_position > it.position ? `${it.position}–${it.last_position}` : it.position || "") },
     { key: "task", title: "Task", class: "queue-task", render: (it) => <QueuedTask entry={it} /> },
@@ -20,7 +24,7 @@ export function Queue({ queue }: { queue: QueueResponse }) {
     { key: "needs", title: "Needs", render: (it) => <>{describeRequest(it)} {it.priority && it.priority !== "normal" && <Chip>{it.priority}</Chip>}</> },
     { key: "waited", title: "Waited", numeric: true, render: (it) => <Elapsed startedMs={it.queued_at_ms} endedMs={0} /> },
     { key: "status", title: "Status", render: (it) => <StateBadge state={it.status} tone={it.status === "reserved" ? "busy" : undefined} /> },
-    { key: "reason", title: "Why it waits", wide: true, render: (it) => <Message text={it.reason} /> },
+    { key: "reason", title: "Why it waits", wide: true, render: (it) => it.reason && <Reason entry={it} isExplained={explained.includes(idOf(it))} /> },
   ];
   const rows = (extent === "all" ? queue.items : queue.items.slice(0, ENTRIES_SHOWN)).map((entry, at) => ({ ...entry, key: entry.hidden ? at : idOf(entry) }));
   const empty = <EmptyState title="No task is waiting">Tasks appear here, in the order in which they will start, when they do not fit on the fleet.</EmptyState>;
@@ -48,6 +52,21 @@ function QueuedTask({ entry: { hidden, project, task, tasks } }: { entry: QueueE
     <>
       {hidden ? <span class="muted">{OTHER_PROJECTS}</span> : <ProjectLink project={project} to={to}><b>{task}</b></ProjectLink>}
       {tasks > 1 && <span class="muted"> and {formatCount(tasks - 1)} more</span>}
+    </>
+  );
+}
+
+/** Shows the queue's reason, or what `runyard why` says, which has the remedies. */
+function Reason({ entry: { project, task, reason }, isExplained }: { entry: QueueEntry; isExplained: boolean }) {
+  const [wasAsked, setAsked] = useState(false);
+  const isWanted = isExplained || wasAsked;
+  const { data: why, error } = useRpc("Runs/Why", isWanted ? { project, target: task } : null, { intervalMs: 10_000 });
+  return (
+    <>
+      <Message text={why?.sentence ?? reason} />
+      {why?.cheapest_change && <div class="muted small">Would help: <Message text={why.cheapest_change} /></div>}
+      {error && <div class="muted small"><Message text={error.message} /></div>}
+      {!isWanted && <button type="button" class="quiet" onClick={() => setAsked(true)}>What would help?</button>}
     </>
   );
 }
