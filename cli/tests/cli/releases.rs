@@ -126,11 +126,11 @@ fn commands_say_why_a_model_did_not_reach_production() {
 
     write(&PIPELINE.replace("weights", "partial"));
     assert!(!call("run --stage gate --no-promote").exits(0).stderr.contains("leaves out"));
-    assert!(!call("deploy get tiny").stderr.contains("warning"));
+    assert!(!call("deploy get tiny").stdout.contains("but tiny serves"));
     assert_contains(&call("run --stage gate").exits(0).stderr, "afterwards with `--from serve`");
-    assert_contains(&call("deploy get tiny").stderr, "is version 3, but tiny serves version 1");
+    assert_contains(&call("deploy get tiny").stdout, "is version 3, but tiny serves version 1");
     call("run --from serve").exits(0);
-    assert!(!call("deploy get tiny").stderr.contains("warning"));
+    assert!(!call("deploy get tiny").stdout.contains("but tiny serves"));
 
     let production = "  smoke: { needs: serve, run: 'false' }\n  \
         production: { needs: smoke, deploy: { name: live, model: tiny@champion, run: serve } }\n";

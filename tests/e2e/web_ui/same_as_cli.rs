@@ -171,7 +171,8 @@ fn compare_deployments(ui: &mut WebUi, cluster: &Cluster) {
         if listed["model"] == "churn" {
             let releases = json_of(cluster, &format!("releases {name} --kind deployment"));
             let live = list(&releases["items"]).iter().find(|it| it["state"] == "live");
-            shows(ui, &format!("{item} .live-metric dd"), &scores(live.expect("a release"))[..1]);
+            assert_eq!(scores(listed), scores(live.expect("a release")));
+            shows(ui, &format!("{item} .live-metric dd"), &scores(listed)[..1]);
         }
         shows(ui, ".home-summary .tone-bad", &["eu: needs rollback".to_owned()]);
 
@@ -185,6 +186,7 @@ fn compare_deployments(ui: &mut WebUi, cluster: &Cluster) {
         ui.go(&format!("/deployments/{name}"));
         let deployment = json_of(cluster, &format!("deploy get {name}"));
         shows(ui, ".page-title .state", &[label(&deployment["status"])]);
+        shows(ui, ".release-trend .trend-value", &scores(&deployment));
         shows_findings(ui, ".page", &deployment);
     }
     let eu = json_of(cluster, "deploy get eu");

@@ -6,7 +6,6 @@ mod labels;
 mod predictions;
 mod replicas;
 pub(crate) mod rollout;
-mod unserved_alias;
 
 use runyard_client::{Client, CommandContext, request_once};
 use runyard_errors::{ExitOutcome, Result};
@@ -118,11 +117,6 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             env.printer.show(&view)?;
             if !env.printer.is_machine_readable() {
                 print_starting_log(env, &client, &view.0).await;
-            }
-            if !env.printer.is_machine_readable()
-                && let Some(note) = unserved_alias::describe(&client, &view.0).await
-            {
-                env.printer.note(&format!("\n{}", escape_controls(&note)));
             }
         }
         DeployCommand::Promote { target, full } => {

@@ -199,7 +199,7 @@ fn version_selector(reference: &ModelRef) -> String {
 
 /// Fetches a model with the version that `selector` names or, if it is empty, with a page of the
 /// versions below `before_version`. A `before_version` of 0 starts at the newest.
-pub(super) async fn fetch_page(
+async fn fetch_page(
     client: &Client,
     name: &str,
     selector: &str,

@@ -46,14 +46,6 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     Ok(ExitOutcome::OK)
 }
 
-/// Fetches a model's releases, newest first, to annotate other output. Returns none on an error.
-pub(super) async fn list_for_model(client: &Client, name: &str) -> Vec<v1::Release> {
-    let (project, name, kind) = (client.project.clone(), name.to_owned(), "model".to_owned());
-    // A limit of 0 asks for the coordinator's default.
-    let history = list(client, v1::ListReleasesRequest { project, name, kind, limit: 0 }).await;
-    history.map(|history| history.items).unwrap_or_default()
-}
-
 /// Says how the production deployments of a model's aliases differ. Says nothing on an error.
 pub(crate) async fn note_production_differences(env: &CommandContext, client: &Client, name: &str) {
     let (project, name, kind) = (client.project.clone(), name.to_owned(), "model".to_owned());

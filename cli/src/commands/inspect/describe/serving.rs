@@ -9,7 +9,9 @@ use runyard_proto::v1;
 use runyard_types::states::TaskStatus;
 use serde_json::Value;
 
-use super::model_version::{format_findings, format_key_values, status_label, version_cell};
+use super::model_version::{
+    format_findings, format_key_values, format_metrics, status_label, version_cell,
+};
 use super::{capture, format_fields, health, live, outcomes, rollout, tokens};
 
 /// Printable details of a model and its versions.
@@ -209,7 +211,8 @@ impl Printable for DeploymentView {
             deployment.describe_condition().unwrap_or_default(),
         );
 
-        let stop = deployment.stopped_release.clone().unwrap_or_default();
+        let stop = deployment.stopped_release.as_ref().or(deployment.unserved_alias.as_ref());
+        let stop = stop.cloned().unwrap_or_default();
         let tier = if deployment.tier == "staging" { "staging" } else { "" };
 
         let mut fields = vec![
@@ -231,6 +234,7 @@ impl Printable for DeploymentView {
                     number => format!("revision {number}"),
                 },
             ),
+            ("scores", format_metrics(&deployment.metrics)),
             ("alarms", rollout::describe_alarm_rollback(deployment).unwrap_or_default()),
             ("requests", outcomes::describe_failures(deployment)),
             ("restart", rollout::describe_restart(deployment).unwrap_or_default()),

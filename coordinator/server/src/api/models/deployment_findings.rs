@@ -4,7 +4,7 @@ use runyard_proto::v1::{self, Finding};
 use runyard_state::entity::Deployment;
 use runyard_state::{Command, Rollback, State};
 use runyard_types::FrozenText;
-use runyard_types::states::DeploymentHealth;
+use runyard_types::states::{DeploymentHealth, ReleaseState};
 
 const FAIL: &str = "fail";
 pub(super) const WARN: &str = "warn";
@@ -20,6 +20,42 @@ pub(super) fn stopped_release(
     let ([text, remedy], is_taken_back) = state.describe_stopped_release(deployment)?;
     let level = if is_taken_back && !is_staging { FAIL } else { WARN };
     Some(Finding { remedy, ..finding(level, text) })
+}
+
+/// Returns the finding that the deployment's alias points to weights that it does not serve.
+pub(super) fn unserved_alias(state: &State, deployment: &Deployment) -> Option<Finding> {
+    let Deployment { project, name, .. } = deployment;
+    let serving = deployment.serving_revision()?;
+    let (model, alias) = (&serving.spec.model, serving.spec.alias.as_ref()?);
+    let target = state.model(project, model)?.aliases.get(alias)?;
+    let root = state.model_root(project, model, target.version)?;
+    let is_moving = target.is_pending() || deployment.rolling_revision().is_some();
+    if is_moving || root == serving.spec.model_root {
+        return None;
+    }
+
+    let (moved, served) = (target.version, serving.spec.model_version);
+    let text = format!("{model}@{alias} is version {moved}, but {name} serves version {served}");
+    if state.awaited_follow_request(deployment).is_some() {
+        let reason = if target.protected { " --override-reason TEXT" } else { "" };
+        let remedy = format!(
+            "to withdraw the waiting move: `runyard models alias {model}@{alias} {served}{reason}`"
+        );
+        return Some(Finding { remedy, ..finding(NOTE, text) });
+    }
+
+    let is_expected = state.releases_of(project, model).any(|release| {
+        let status = state.release_status(release, None);
+        match status.state {
+            // A run that reaches only staging leaves the alias behind.
+            ReleaseState::Staged => status.revisions.contains(&(name.clone(), serving.number)),
+            other => release.root == root && other.is_open(),
+        }
+    });
+    (!is_expected).then(|| Finding {
+        remedy: format!("see `runyard releases {model}`"),
+        ..finding(WARN, format!("{text} and no rollout is under way"))
+    })
 }
 
 /// Fills in the fields that depend on the rest of `view`, and on the caller.
@@ -55,7 +91,7 @@ fn summary(view: &v1::Deployment) -> String {
 fn findings(view: &v1::Deployment) -> Vec<Finding> {
     let mut all: Vec<Finding> = health(view).into_iter().collect();
     all.extend(view.describe_alarm().map(|(alarm, _)| finding(FAIL, format!("alarm: {alarm}"))));
-    all.extend(view.stopped_release.clone());
+    all.extend(view.stopped_release.as_ref().or(view.unserved_alias.as_ref()).cloned());
     let failures = view.failed_rollouts().take(FAILED_ROLLOUTS_MAX);
     all.extend(failures.filter_map(|revision| failed_rollout(view, revision)));
 

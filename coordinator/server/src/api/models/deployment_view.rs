@@ -106,6 +106,8 @@ pub(super) fn deployment(
             .map_or_else(String::new, |approval| approval.role.as_str().to_owned()),
         tier: if is_staging { "staging" } else { "production" }.to_owned(),
         stopped_release: super::deployment_findings::stopped_release(state, deployment, is_staging),
+        metrics: super::standing::serving_scores(state, deployment).unwrap_or_default(),
+        unserved_alias: super::deployment_findings::unserved_alias(state, deployment),
         summary: String::new(),
         findings: Vec::new(),
         can_roll_back: false,

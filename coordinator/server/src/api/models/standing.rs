@@ -2,9 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use runyard_pipeline::ModelAt;
 use runyard_proto::v1;
-use runyard_state::entity::{Model, Release};
+use runyard_state::entity::{Deployment, Model, Release};
 use runyard_state::{ReleaseSubject, State};
+use runyard_types::AliasName;
 use runyard_types::states::{ReleaseState, VersionStatus};
 
 use super::deployment_findings::{WARN, finding, still_serving};
@@ -88,6 +90,47 @@ pub(super) fn complete<'v>(
             version.metrics_gate = gate.unwrap_or_default();
         }
     }
+}
+
+/// Returns the scores of the serving revision: those of its release, or else its version's.
+pub(super) fn serving_scores(
+    state: &State,
+    deployment: &Deployment,
+) -> Option<Vec<v1::ReleaseMetric>> {
+    let serving = deployment.serving_revision()?;
+    let own = state.release_of(&deployment.project, serving).filter(|it| !it.metrics.is_empty());
+    let scored = own.or_else(|| {
+        let model = state.model(&deployment.project, &serving.spec.model)?;
+        let version = model.version(serving.spec.model_version)?;
+        VersionReleases::of(state, model).standing(version.number, version.status).scored
+    })?;
+    Some(scored.metrics.iter().map(metric_message).collect())
+}
+
+/// Returns whether a gate moves the alias `name`, no deployment uses it, and none that served it is gone.
+pub(super) fn is_live_undeployed(state: &State, model: &Model, name: &AliasName) -> bool {
+    let Some(alias) = model.aliases.get(name) else { return false };
+    let deployments = state.deployments_in(&model.project).filter(|it| !it.is_removed());
+    let mut revisions = deployments.flat_map(|it| {
+        let serving = it.serving_revision();
+        serving.or(it.revisions.last()).into_iter().chain(it.rolling_revision())
+    });
+    // An input, such as an adapter, counts for all aliases of its model.
+    let is_used = revisions.any(|it| {
+        (it.spec.model == model.name && it.spec.alias.as_ref() == Some(name))
+            || it.spec.models().skip(1).any(|(input, _)| input.name == model.name)
+    });
+    if is_used || !alias.protected || alias.is_pending() {
+        return false;
+    }
+
+    let releases = state.releases_of(&model.project, &model.name).filter(|it| {
+        it.version == Some(alias.version)
+            && matches!(&it.model.at, ModelAt::Alias(at) if at == name)
+    });
+    let statuses: Vec<_> = releases.map(|it| state.release_status(it, None)).collect();
+    statuses.iter().all(|it| it.revisions.is_empty())
+        || statuses.iter().any(|it| it.state == ReleaseState::Live)
 }
 
 /// Names the deployments that still serve a stopped release, and the aliases whose deployments differ.

@@ -100,6 +100,24 @@ async fn restart_of_the_first_revision_cannot_be_rolled_back() {
     assert_eq!((shown.revisions[2].restarts, shown.tier.as_str()), (1, "production"));
 }
 
+#[test]
+fn alias_that_a_deployment_follows_is_not_live_by_itself() {
+    let mut env = serving_fixture();
+    let name: runyard_types::AliasName = "batch".parse().expect("a name");
+    let model = env.state.models.values().next().expect("a model");
+    let mut model = runyard_state::entity::Model::clone(model);
+    let alias = runyard_state::entity::Alias { version: 1, protected: true, ..Default::default() };
+    model.aliases.insert(name.clone(), alias);
+    assert!(standing::is_live_undeployed(&env.state, &model, &name));
+
+    change_deployment(&mut env, |deployment| {
+        let mut revision = deployment.serving_revision().expect("a revision").clone();
+        revision.spec.alias = Some(name.clone());
+        deployment.revisions = vec![revision];
+    });
+    assert!(!standing::is_live_undeployed(&env.state, &model, &name));
+}
+
 #[tokio::test]
 async fn replica_is_ready_only_in_the_rotation_of_a_connected_gateway() {
     let (server, models) = start(serving_fixture()).await;

@@ -92,6 +92,9 @@ pub(super) fn list_items(state: &State, project: &ProjectName) -> Vec<v1::Model>
                 || model.aliases.values().any(|alias| alias.version == it.version)
         });
         standing::complete(state, model, shown);
+        for (alias, name) in item.aliases.iter_mut().zip(model.aliases.keys()) {
+            alias.live_undeployed = standing::is_live_undeployed(state, model, name);
+        }
         item
     });
     items.collect()
@@ -130,6 +133,7 @@ pub(super) fn summary(state: &State, model: &Model) -> v1::Model {
                 moved_ms: alias.moves.last().map_or(0, |moved| moved.at.0),
                 revision: alias.revision,
                 pending: alias.is_pending(),
+                live_undeployed: false,
                 // The pipeline whose gate first promoted to the alias.
                 owner: alias.owner.as_ref().map(ToString::to_string).unwrap_or_default(),
             })

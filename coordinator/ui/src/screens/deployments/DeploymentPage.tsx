@@ -83,7 +83,7 @@ function Overview({ deployment, updatedMs }: { deployment: Deployment; updatedMs
       {serving?.unproven && hasGatewayTraffic(deployment) && deployment.can_roll_back && (
         <p class="muted">Revision {serving.number} has answered few requests so far, so any alarm rolls it back.</p>
       )}
-      <ReleaseTrendCard releases={releases} />
+      <ReleaseTrendCard releases={releases} scores={deployment.metrics} />
       {hasGatewayTraffic(deployment) && <TrafficCharts deployment={deployment} updatedMs={updatedMs} />}
       {deployment.live && <LiveCards report={deployment.live} />}
       <CaptureCard deployment={deployment} />

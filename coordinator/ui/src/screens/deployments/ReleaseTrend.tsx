@@ -1,12 +1,12 @@
 // Charts of a gate's metrics, with one point for each release.
 
-import type { ListReleasesResponse, Query } from "../../api";
+import type { ListReleasesResponse, Query, ReleaseMetric } from "../../api";
 import { useWidth } from "../../charts/useWidth";
 import { Card, ErrorBox } from "../../components";
 import { formatTime } from "../../format";
 import { links } from "../../router";
 import { formatValue } from "../gate/figures";
-import { liveValue, newestPoints, releaseTrends, type Trend } from "./trend";
+import { newestPoints, releaseTrends, type Trend } from "./trend";
 
 /** Rejected releases count too. */
 export const RELEASES_LOADED = 100;
@@ -20,9 +20,9 @@ const SIZES = {
   spark: { height: 36, slot: 11, top: 5, bottom: 5, radius: 2.5 },
 };
 
-export function ReleaseTrendCard({ releases: { data, error, refresh } }: { releases: Query<ListReleasesResponse> }) {
+export function ReleaseTrendCard({ releases: { data, error, refresh }, scores }: { releases: Query<ListReleasesResponse>; scores: ReleaseMetric[] }) {
   if (!data) return error ? <ErrorBox error={error} onRetry={refresh} /> : null;
-  const trends = releaseTrends(data.items).slice(0, CHARTS_SHOWN);
+  const trends = releaseTrends(data.items, scores).slice(0, CHARTS_SHOWN);
   if (trends.length === 0) return null;
 
   return (
@@ -32,7 +32,7 @@ export function ReleaseTrendCard({ releases: { data, error, refresh } }: { relea
           <figure key={trend.name}>
             <figcaption>
               <span class="muted truncate" title={trend.name}>{trend.name}</span>
-              {trend.points.length === 1 && <b class="trend-value">{formatLiveValue(trend)}</b>}
+              <b class="trend-value">{formatScore(trend)}</b>
             </figcaption>
             {trend.points.length > 1 && <TrendPlot trend={trend} size="full" />}
           </figure>
@@ -42,9 +42,8 @@ export function ReleaseTrendCard({ releases: { data, error, refresh } }: { relea
   );
 }
 
-export function formatLiveValue(trend: Trend): string {
-  const value = liveValue(trend);
-  return value === undefined ? "–" : formatValue(value, trend.isShare);
+export function formatScore({ score, isShare }: Trend): string {
+  return score === undefined ? "–" : formatValue(score, isShare);
 }
 
 /** A solid line joins the releases that stayed, and a dashed one leads to those that were rolled back. */

@@ -6,23 +6,24 @@ import { lastDayTotals } from "./lastDay";
 import { describeFailures } from "./outcomes";
 import { chosenTab } from "./tabs";
 import { formatTokens } from "./tokens";
-import { liveValue, newestPoints, releaseTrends } from "./trend";
+import { newestPoints, releaseTrends } from "./trend";
 import { usageOf, usageStart } from "./usage";
 
 const deployment = (fields: object) => ({ state: "serving", revisions: [], pins: [], ...fields }) as unknown as Deployment;
 const release = (state: string, value: number, metric = "f1") => ({ state, metrics: ["overall", "slices"].map((check) => ({ check, metric, value })) }) as Release;
 
-test("a trend has the releases that went out, and the live value survives rollbacks", () => {
-  const [trend, ...others] = releaseTrends([release("rejected", 5), release("rolled_back", 4), release("rolled_back", 3), release("live", 2), release("replaced", 1, "loss")]);
+test("a trend has the releases that went out, and keeps the live one in view", () => {
+  const [trend, ...others] = releaseTrends([release("rejected", 5), release("rolled_back", 4), release("rolled_back", 3), release("live", 2), release("replaced", 1, "loss")], release("live", 2).metrics);
   assert.ok(trend);
   assert.deepEqual(others, []);
   assert.deepEqual(trend.points.map((it) => it.value), [undefined, 2, 3, 4]);
-  assert.equal(liveValue(trend), 2);
   assert.deepEqual(newestPoints(trend, 2).map((it) => it.value), [2, 4]);
 });
 
-test("a live release without a gate has no value", () => {
-  assert.deepEqual(releaseTrends([{ ...release("live", 0), metrics: [] }, release("replaced", 1)]).map(liveValue), [undefined]);
+test("the score is the coordinator's, also after a hotfix", () => {
+  const measured = release("replaced", 1);
+  const releases = [{ ...release("live", 0), metrics: [] }, measured];
+  assert.deepEqual([measured.metrics, []].map((scores) => releaseTrends(releases, scores)[0]?.score), [1, undefined]);
 });
 
 test("requests and tokens are the deployment's sums in the usage report", () => {

@@ -1,8 +1,7 @@
 // The deployments and champions, each with its health, its metric and its buttons.
 
 import type { ComponentChildren } from "preact";
-import { useEffect, useState } from "preact/hooks";
-import { rpc, useQuery, useRpc, type Deployment, type Model, type Release } from "../../api";
+import { rpc, useQuery, useRpc, type Alias, type Deployment, type Model, type Release, type ReleaseMetric } from "../../api";
 import { ActionButton, Age, Chip, Findings, Message, Notice } from "../../components";
 import { formatCount } from "../../format";
 import { links } from "../../router";
@@ -10,13 +9,12 @@ import { lastDayTotals } from "../deployments/lastDay";
 import { DeploymentBadges, Percentile, readyReplicas, ServedModels, SuccessRate, TrafficSplit, Unknown } from "../deployments/parts";
 import { PinButton, Pins } from "../deployments/Pins";
 import { QueuedReplica } from "../deployments/QueuedReplica";
-import { formatLiveValue, RELEASES_LOADED, TrendPlot } from "../deployments/ReleaseTrend";
+import { formatScore, RELEASES_LOADED, TrendPlot } from "../deployments/ReleaseTrend";
 import { RollbackButton } from "../deployments/Rollback";
 import { servingRevision } from "../deployments/rollout";
 import { byUrgency, hasGatewayTraffic } from "../deployments/status";
 import { releaseTrends } from "../deployments/trend";
 import { isHeld } from "./decisions";
-import { isWithdrawn, undeployedChampions, type Champion } from "./production";
 import { Section } from "./Section";
 
 const ITEMS_SHOWN = 8;
@@ -24,14 +22,11 @@ const ITEMS_SHOWN = 8;
 const ONCE_A_MINUTE = { isSettled: () => true };
 
 export function Live({ deployments, models }: { deployments: Deployment[]; models: Model[] }) {
-  // Only its releases show that a champion's deployment was removed, and each item loads its own.
-  const [withdrawn, setWithdrawn] = useState<string[]>([]);
-  const champions = undeployedChampions(models, deployments).map((it) => ({ ...it, id: `${it.model.name}@${it.alias.name} ${it.alias.revision}` }));
+  const champions = models.flatMap((model) => model.aliases.filter((it) => it.live_undeployed).map((alias) => ({ model, alias })));
+  champions.sort((a, b) => b.alias.moved_ms - a.alias.moved_ms);
   const items = [
     ...byUrgency(deployments).map((it) => <DeploymentItem key={it.name} deployment={it} />),
-    ...champions.filter(({ id }) => !withdrawn.includes(id)).map(({ id, model, alias }) => (
-      <ChampionItem key={`${model.name}@${alias.name}`} model={model} alias={alias} onWithdrawn={() => setWithdrawn((ids) => [...ids, id])} />
-    )),
+    ...champions.map(({ model, alias }) => <ChampionItem key={`${model.name}@${alias.name}`} model={model} alias={alias} />),
   ];
   const empty = <>Nothing is live yet. A stage with <code>gate:</code> promotes a model to champion, and one with <code>deploy:</code> serves it.</>;
   return <Section title="Live" class="home-live" items={items} limit={ITEMS_SHOWN} empty={empty} />;
@@ -54,7 +49,7 @@ function DeploymentItem({ deployment }: { deployment: Deployment }) {
       <QueuedReplica deployment={deployment} />
       {serving && (
         <div class="live-figures">
-          <DeploymentMetric name={name} revision={serving.number} />
+          <DeploymentMetric deployment={deployment} />
           {hasGatewayTraffic(deployment) && <LastDay deployment={deployment} />}
         </div>
       )}
@@ -66,13 +61,9 @@ function DeploymentItem({ deployment }: { deployment: Deployment }) {
   );
 }
 
-function ChampionItem({ model, alias, onWithdrawn }: Champion & { onWithdrawn: () => void }) {
+function ChampionItem({ model, alias }: { model: Model; alias: Alias }) {
   const releases = useReleases("model", model.name, alias.revision, alias.name);
-  const isGone = isWithdrawn({ model, alias }, releases);
-  useEffect(() => {
-    if (isGone) onWithdrawn();
-  }, [isGone, onWithdrawn]);
-
+  const scores = model.versions.find((it) => it.version === alias.version)?.metrics ?? [];
   const name = `${model.name}@${alias.name}`;
   const pins = model.pins.filter((it) => it.name === name || it.name === "");
   return (
@@ -99,7 +90,7 @@ function ChampionItem({ model, alias, onWithdrawn }: Champion & { onWithdrawn: (
           )}
         </div>
       </div>
-      <div class="live-figures"><GateMetric releases={releases} /></div>
+      <div class="live-figures"><GateMetric releases={releases} scores={scores} /></div>
       <Pins pins={pins} />
     </li>
   );
@@ -119,18 +110,18 @@ function useReleases(kind: "model" | "deployment", name: string, revision: numbe
   return data;
 }
 
-function DeploymentMetric({ name, revision }: { name: string; revision: number }) {
-  return <GateMetric releases={useReleases("deployment", name, revision)} />;
+function DeploymentMetric({ deployment: { name, serving_revision, metrics } }: { deployment: Deployment }) {
+  return <GateMetric releases={useReleases("deployment", name, serving_revision)} scores={metrics} />;
 }
 
-/** Shows the first metric of the live release's gate. */
-function GateMetric({ releases }: { releases: Release[] }) {
-  const [trend] = releaseTrends(releases);
+/** Shows the first of `scores`, and its trend. */
+function GateMetric({ releases, scores }: { releases: Release[]; scores: ReleaseMetric[] }) {
+  const [trend] = releaseTrends(releases, scores);
   if (!trend) return null;
 
   return (
     <div class="live-metric">
-      <Figure name={`${trend.check} at gate`}>{formatLiveValue(trend)}</Figure>
+      <Figure name={`${trend.check} at gate`}>{formatScore(trend)}</Figure>
       {trend.points.length > 1 && <TrendPlot trend={trend} size="spark" />}
     </div>
   );

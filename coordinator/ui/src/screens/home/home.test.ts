@@ -1,10 +1,10 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import type { Deployment, Model, Release, Run } from "../../api/types";
+import type { Deployment, Run } from "../../api/types";
 import { byUrgency } from "../deployments/status";
 import { awaitsOwnDecision, experimentLabel, findDecisions, gateChangeCandidates, gatesBefore } from "./decisions";
-import { countStates, describeProblems, isWithdrawn, undeployedChampions, type Champion } from "./production";
+import { countStates, describeProblems } from "./production";
 
 const run = (name: string, fields: object) => ({ name, stages: [], ...fields }) as unknown as Run;
 const deployment = (name: string, fields: object = {}) => ({ name, state: "serving", health: "healthy", revisions: [], findings: [], ...fields }) as unknown as Deployment;
@@ -52,25 +52,7 @@ test("the summary counts each state", () => {
   assert.equal(countStates("deployment", ["healthy", "published", "healthy"]), "2 deployments healthy, 1 published");
 });
 
-test("a champion is listed unless a deployment follows it or is about to", () => {
-  const model = (name: string, fields: object = {}) => ({ name, aliases: [{ name: "champion", protected: true, ...fields }] }) as Model;
-  const models = [model("served"), model("batch"), model("new", { pending: true }), model("ungated", { protected: false })];
-  assert.deepEqual(undeployedChampions(models, [deployment("a", { model: "served", alias: "champion" })]).map((it) => it.model.name), ["batch"]);
-});
-
-test("a served adapter is not listed, because rolling its alias back would leave it in production", () => {
-  const lora = { name: "lora", aliases: [{ name: "champion", protected: true }] } as Model;
-  assert.deepEqual(undeployedChampions([lora], [deployment("chat", { serving_revision: 1, revisions: [{ number: 1, input_models: { sql: "lora@2" } }] })]), []);
-});
-
 test("a stage's evidence is the gates that it needs", () => {
   const stages = [...["a", "b"].map((name) => ({ name, kind: "gate", needs: [] })), { name: "staging", needs: ["a"] }, { name: "serve", needs: ["staging"] }];
   assert.deepEqual(gatesBefore(run("x-1", { stages }), "serve"), ["a"]);
-});
-
-test("the champion of a removed deployment is not live", () => {
-  const champion = { alias: { version: 2 } } as Champion;
-  const releases = [["replaced", ["churn/2"]], ["live", ["churn/2"]], ["replaced", []]].map(([state, revisions]) => ({ model_version: 2, state, revisions }) as Release);
-  assert.deepEqual(releases.map((it) => isWithdrawn(champion, [it])), [true, false, false]);
-  assert.equal(isWithdrawn(champion, []), false);
 });
