@@ -217,7 +217,7 @@ pub mod from_agent {
 pub struct ToAgent {
     #[prost(
         oneof = "to_agent::Message",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 265, 410, 510"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 265, 410, 510, 511"
     )]
     pub message: ::core::option::Option<to_agent::Message>,
 }
@@ -251,7 +251,17 @@ pub mod to_agent {
         InputPrefetch(super::InputPrefetch),
         #[prost(message, tag = "510")]
         CaptureJob(super::CaptureJobRequest),
+        #[prost(message, tag = "511")]
+        CurvesViewed(super::CurvesViewed),
     }
+}
+/// A client is reading the curves of these running workers, so the agent seals their metrics early.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CurvesViewed {
+    #[prost(string, tag = "1")]
+    pub project: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "2")]
+    pub workers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Asks the agent to renew its certificate although it is still valid, at an operator's request.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -499,6 +509,9 @@ pub struct Welcome {
     /// a further `Hello` on this stream updates the inventory; otherwise that takes a new session
     #[prost(bool, tag = "6")]
     pub accepts_repeated_hello: bool,
+    /// for a pool's node: how long it stays without work, unless its flags say so
+    #[prost(uint64, optional, tag = "7")]
+    pub leave_after_s: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DesiredSet {
@@ -1370,7 +1383,7 @@ pub struct WorkerReport {
     /// valid only in `PHASE_PREPARING`
     #[prost(message, optional, tag = "440")]
     pub download: ::core::option::Option<super::super::v1::DownloadProgress>,
-    /// for a worker of a distributed stage that did not succeed
+    /// for a worker that did not succeed; of a single process, only the last frame and the exception
     #[prost(message, optional, tag = "31")]
     pub logged_error: ::core::option::Option<LoggedError>,
     /// why a replica that had passed its `ReadyCheck` keeps failing it; normally empty

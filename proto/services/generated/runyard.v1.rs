@@ -261,6 +261,19 @@ pub struct DeviceUse {
     #[prost(uint32, optional, tag = "11")]
     pub share_thousandths: ::core::option::Option<u32>,
 }
+/// A statement about a run, a deployment, a model or a dataset version. The CLI and the web UI show it as it is.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Finding {
+    /// fail, warn or note
+    #[prost(string, tag = "1")]
+    pub level: ::prost::alloc::string::String,
+    /// commands and names are in backticks
+    #[prost(string, tag = "2")]
+    pub text: ::prost::alloc::string::String,
+    /// empty if `text` has it, or no action is needed
+    #[prost(string, tag = "3")]
+    pub remedy: ::prost::alloc::string::String,
+}
 /// The result of one host diagnostic, and how to fix it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HostCheck {
@@ -560,7 +573,7 @@ pub struct Trial {
     pub ended_ms: u64,
     #[prost(uint64, tag = "11")]
     pub gpu_ms: u64,
-    /// of the metric's whole curve; `value` is one of these two
+    /// of the metric's whole curve; a complete trial's `value` is one of these two
     #[prost(double, optional, tag = "12")]
     pub last_value: ::core::option::Option<f64>,
     #[prost(double, optional, tag = "13")]
@@ -1391,7 +1404,7 @@ pub struct Run {
     /// the run named by `--repeat`; `trigger` is then that run's
     #[prost(string, tag = "290")]
     pub repeats: ::prost::alloc::string::String,
-    /// of the first gate that did not pass, or else of the last; absent before any verdict
+    /// of the gate that decides: the first that stops the run, or else the last that promotes, or else the last; absent before any verdict
     #[prost(message, optional, tag = "291")]
     pub gate: ::core::option::Option<GateResult>,
     /// of a repeat or a run at a ref, such as the stages that it left out
@@ -1414,6 +1427,37 @@ pub struct Run {
     /// only a person can make the run go on; its `state` is still queued or running
     #[prost(bool, tag = "940")]
     pub awaits_person: bool,
+    /// how long attempts ran before the last retry, which renews `started_ms`; part of the run's duration
+    #[prost(uint64, tag = "1070")]
+    pub earlier_ms: u64,
+    /// the tasks that explain the run, in the order of `TaskGroup.kind`; empty in lists
+    #[prost(message, repeated, tag = "1071")]
+    pub task_groups: ::prost::alloc::vec::Vec<TaskGroup>,
+}
+/// The tasks of one stage to which one explanation applies.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TaskGroup {
+    /// failure, wait, progress or warning
+    #[prost(string, tag = "1")]
+    pub kind: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub stage: ::prost::alloc::string::String,
+    /// what to ask `Why` about: the first task, or a failed sweep's stage
+    #[prost(string, tag = "3")]
+    pub target: ::prost::alloc::string::String,
+    /// the number of other tasks
+    #[prost(uint32, tag = "4")]
+    pub alike: u32,
+    /// of a failure, its exception or else its reason; of a warning, its text
+    #[prost(string, tag = "5")]
+    pub cause: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TaskCount {
+    #[prost(string, tag = "1")]
+    pub state: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub tasks: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GateResult {
@@ -1547,6 +1591,9 @@ pub struct Stage {
     /// of a deploy stage
     #[prost(string, tag = "940")]
     pub deployment: ::prost::alloc::string::String,
+    /// by `Task.trial` or else `Task.state`, failures first; empty in lists
+    #[prost(message, repeated, tag = "1070")]
+    pub task_counts: ::prost::alloc::vec::Vec<TaskCount>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StageApproval {
@@ -1647,6 +1694,9 @@ pub struct Task {
     /// absent in lists, and in a stage with several tasks
     #[prost(message, optional, tag = "1020")]
     pub reads: ::core::option::Option<Reads>,
+    /// the Python exception with which its command failed, such as `KeyError: 'age'`
+    #[prost(string, tag = "1070")]
+    pub exception: ::prost::alloc::string::String,
 }
 /// Where clients reach a deployment.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2018,6 +2068,9 @@ pub struct LineageResponse {
     /// as `sentence` in `GateView`
     #[prost(string, tag = "930")]
     pub gate_sentence: ::prost::alloc::string::String,
+    /// as in `ModelVersion`; the gate above is that of its `metrics`
+    #[prost(string, tag = "1070")]
+    pub standing: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DataInput {
@@ -2044,6 +2097,9 @@ pub struct EventsRequest {
     pub subject: ::prost::alloc::string::String,
     #[prost(uint32, tag = "6")]
     pub limit: u32,
+    /// only events with this text in their subject, kind or message, ignoring case
+    #[prost(string, tag = "7")]
+    pub search: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Event {
@@ -3542,6 +3598,9 @@ pub struct CompareRunsRequest {
     /// fail instead of leaving out tasks, curves, MLflow runs or files, or points unless `points_max` is set
     #[prost(bool, tag = "1100")]
     pub whole: bool,
+    /// for a target that does not exist, set `ComparedRun.unknown` instead of failing
+    #[prost(bool, tag = "1101")]
+    pub skip_unknown: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CompareRunsResponse {
@@ -3567,6 +3626,9 @@ pub struct ComparedRun {
     /// on request, for the first target of each pipeline run but the first
     #[prost(message, optional, tag = "75")]
     pub changes: ::core::option::Option<RunChanges>,
+    /// with `skip_unknown`: why the target was not found; the other fields are then empty
+    #[prost(string, optional, tag = "1101")]
+    pub unknown: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// How a run's code and inputs differ from those of the first run of a comparison.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -4146,6 +4208,22 @@ pub struct Node {
     /// it is unreachable or lost only because its job has ended
     #[prost(bool, tag = "34")]
     pub gone: bool,
+    /// one for each of `workers`
+    #[prost(message, repeated, tag = "35")]
+    pub holders: ::prost::alloc::vec::Vec<NodeHolder>,
+}
+/// Whose work holds a part of a node, and since when.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NodeHolder {
+    /// as in `Node.workers`
+    #[prost(string, tag = "1")]
+    pub worker: ::prost::alloc::string::String,
+    /// who submitted its run; empty for a replica
+    #[prost(string, tag = "2")]
+    pub user: ::prost::alloc::string::String,
+    /// when it was placed on the node
+    #[prost(uint64, tag = "3")]
+    pub since_ms: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WedgedWorker {
@@ -4902,6 +4980,9 @@ pub struct QueueEntry {
     /// tasks of projects that the caller may not read; only positions, `tasks` and `status` are set
     #[prost(bool, tag = "12")]
     pub hidden: bool,
+    /// why the first task waits; empty if it is starting
+    #[prost(string, tag = "1070")]
+    pub reason: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct QueueReservation {
@@ -5641,6 +5722,9 @@ pub struct ChangePoolRequest {
     pub enrol: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "3")]
     pub remove: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// how long the enrolled nodes stay without work
+    #[prost(uint64, tag = "4")]
+    pub idle_s: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChangePoolResponse {
@@ -9976,6 +10060,9 @@ pub struct Model {
     /// `before` for the next, older page; 0 on the last page
     #[prost(uint64, tag = "6")]
     pub next_before: u64,
+    /// such as where a rolled-back version still serves; only from `GetModel`
+    #[prost(message, repeated, tag = "1070")]
+    pub findings: ::prost::alloc::vec::Vec<Finding>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ModelVersion {
@@ -10028,6 +10115,17 @@ pub struct ModelVersion {
     /// the models of the training's further seeds, which gates judge with it
     #[prost(message, repeated, tag = "145")]
     pub siblings: ::prost::alloc::vec::Vec<SiblingModel>,
+    /// The next three are only from `GetModel`, and in lists for the latest version and those with an alias.
+    ///
+    /// the status to show: `status`, or if that is served, the `state` of the release that counts
+    #[prost(string, tag = "1070")]
+    pub standing: ::prost::alloc::string::String,
+    /// of that release: the live one, else the last that was replaced
+    #[prost(message, repeated, tag = "1071")]
+    pub metrics: ::prost::alloc::vec::Vec<ReleaseMetric>,
+    /// the gate task that measured them; empty if it is no longer known
+    #[prost(string, tag = "1072")]
+    pub metrics_gate: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SiblingModel {
@@ -10127,6 +10225,9 @@ pub struct Alias {
     /// the pipeline whose gate first promoted to it
     #[prost(string, tag = "7")]
     pub owner: ::prost::alloc::string::String,
+    /// a gate moves it and no deployment uses it, so its move is the release; only from `ListModels`
+    #[prost(bool, tag = "1070")]
+    pub live_undeployed: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetAliasRequest {
@@ -10215,6 +10316,9 @@ pub struct GateView {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
+    /// what follows if the gate is approved
+    #[prost(string, tag = "1070")]
+    pub approval_effect: ::prost::alloc::string::String,
 }
 /// The wording is for display, and may change.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -10323,7 +10427,7 @@ pub struct Deployment {
     pub health: ::prost::alloc::string::String,
     #[prost(string, tag = "62")]
     pub health_reason: ::prost::alloc::string::String,
-    /// one word for a list: `health` unless it is healthy, else alarm, `state` unless it is serving, else published, healthy or serving
+    /// one word for a list: `health` unless it is healthy, else alarm, needs_rollback, `state` unless it is serving, else published, healthy or serving
     #[prost(string, tag = "930")]
     pub status: ::prost::alloc::string::String,
     /// a few words each on what `status` does not say, such as "pinned"
@@ -10356,6 +10460,27 @@ pub struct Deployment {
     /// one sentence for each of its aliases whose production deployments serve different releases
     #[prost(string, repeated, tag = "895")]
     pub production_differences: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// staging or production
+    #[prost(string, tag = "1070")]
+    pub tier: ::prost::alloc::string::String,
+    /// absent unless it still serves a release that was rolled back or has failed; `fail` if it needs a rollback
+    #[prost(message, optional, tag = "1071")]
+    pub stopped_release: ::core::option::Option<Finding>,
+    /// says which revision serves; only from `GetDeployment` and `ListDeployments`, like the next two
+    #[prost(string, tag = "1072")]
+    pub summary: ::prost::alloc::string::String,
+    /// worst first; only `GetDeployment` adds those about other deployments
+    #[prost(message, repeated, tag = "1073")]
+    pub findings: ::prost::alloc::vec::Vec<Finding>,
+    /// the caller's rollback without a target would be accepted, given the role
+    #[prost(bool, tag = "1074")]
+    pub can_roll_back: bool,
+    /// the serving revision's scores: its release's, or if no gate measured that, as in `ModelVersion`
+    #[prost(message, repeated, tag = "1075")]
+    pub metrics: ::prost::alloc::vec::Vec<ReleaseMetric>,
+    /// absent unless its alias points to other weights, and no rollout or run is bringing them
+    #[prost(message, optional, tag = "1076")]
+    pub unserved_alias: ::core::option::Option<Finding>,
     /// only from `GetDeployment`; absent until traffic has been captured
     #[prost(message, optional, tag = "230")]
     pub live: ::core::option::Option<LiveReport>,
@@ -10597,6 +10722,9 @@ pub struct Revision {
     /// "failed" or "was rolled back", to follow its name; otherwise empty
     #[prost(string, tag = "930")]
     pub failure: ::prost::alloc::string::String,
+    /// the first revision with its release, if it starts that one again, as after a rollback; otherwise 0
+    #[prost(uint32, tag = "1070")]
+    pub restarts: u32,
     /// absent until it and its predecessor have had scores while they split the traffic
     #[prost(message, optional, tag = "900")]
     pub feedback: ::core::option::Option<FeedbackDifference>,
@@ -11238,6 +11366,9 @@ pub struct Release {
     /// as in `Run`; empty unless the release's run was an experiment
     #[prost(string, tag = "830")]
     pub experiment: ::prost::alloc::string::String,
+    /// who approved a gate or stage and why, and who rejected one; empty once its run is archived
+    #[prost(string, repeated, tag = "1070")]
+    pub decisions: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The candidate's value on the whole test, for one check of the release's gate.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -14743,6 +14874,20 @@ pub struct LineageGraph {
     /// model versions whose test data was not recorded, and that may be missing there
     #[prost(uint64, tag = "97")]
     pub unrecorded_judgements: u64,
+    /// for a dataset version: the newest 100 runs that read it and are not archived, newest first
+    #[prost(message, repeated, tag = "1070")]
+    pub read_by: ::prost::alloc::vec::Vec<LineageReader>,
+    #[prost(uint64, tag = "1071")]
+    pub read_by_total: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LineageReader {
+    #[prost(string, tag = "1")]
+    pub run: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "2")]
+    pub stages: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(uint64, tag = "3")]
+    pub created_ms: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LineageNode {

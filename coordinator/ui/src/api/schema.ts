@@ -129,6 +129,7 @@ export const METHODS = {
 
 /** For each message, the types of the fields that contain floating-point numbers. `{}` after a type marks a map. */
 export const FLOAT_FIELDS: Record<string, Record<string, string>> = {
+  AddModelResponse: { version: "ModelVersion" },
   BestSoFar: { value: "double" },
   BestTrial: { value: "double", trial_value: "double", confirmed: "ConfirmedScore" },
   CaptureStatus: { sample: "double", file_sample: "double" },
@@ -136,7 +137,7 @@ export const FLOAT_FIELDS: Record<string, Record<string, string>> = {
   ComparedMetric: { original: "double", value: "double" },
   ComparedRun: { summary: "ExperimentRun", curves: "MetricCurve", gpu_curves: "MetricCurve", mlflow_runs: "ExperimentRun" },
   ConfirmedScore: { value: "double", low: "double", high: "double" },
-  Deployment: { revisions: "Revision", capture: "CaptureStatus", live: "LiveReport" },
+  Deployment: { revisions: "Revision", capture: "CaptureStatus", metrics: "ReleaseMetric", live: "LiveReport" },
   Device: { last: "DeviceSample" },
   DeviceSample: { utilization_ratio: "double", temperature_celsius: "double", power_watts: "double", energy_joules: "double", power_limit_watts: "double", memory_celsius: "double", memory_busy_ratio: "double", encoder_ratio: "double", decoder_ratio: "double" },
   DeviceSeries: { samples: "DeviceSample" },
@@ -149,6 +150,7 @@ export const FLOAT_FIELDS: Record<string, Record<string, string>> = {
   GatedMetric: { value: "double", champion: "double" },
   GetParametersResponse: { parameters: "Parameter" },
   ListDeploymentsResponse: { items: "Deployment" },
+  ListModelsResponse: { items: "Model" },
   ListNodesResponse: { items: "Node" },
   ListPipelinesResponse: { items: "PipelineSummary" },
   ListReleasesResponse: { items: "Release" },
@@ -160,6 +162,8 @@ export const FLOAT_FIELDS: Record<string, Record<string, string>> = {
   LiveReport: { quality: "LiveQuality", false_alarm_rate: "double" },
   MetricCurve: { values: "double", last: "Point", lowest: "Point", highest: "Point" },
   MetricsResponse: { series: "Series", devices: "DeviceSeries", used: "DeviceUse" },
+  Model: { versions: "ModelVersion" },
+  ModelVersion: { metrics: "ReleaseMetric" },
   Node: { devices: "Device" },
   Parameter: { min: "double", max: "double" },
   ParameterImportance: { share: "double" },

@@ -199,6 +199,7 @@ export interface Alias {
   revision: number;
   pending: boolean;
   owner: string;
+  live_undeployed: boolean;
 }
 
 export interface ApiKey {
@@ -433,6 +434,7 @@ export interface ChangePoolRequest {
   token?: PoolToken;
   enrol: string[];
   remove: string[];
+  idle_s: number;
 }
 
 export interface ChangePoolResponse {
@@ -481,6 +483,7 @@ export interface CompareRunsRequest {
   changes: boolean;
   diffs: boolean;
   whole: boolean;
+  skip_unknown: boolean;
 }
 
 export interface CompareRunsResponse {
@@ -510,6 +513,7 @@ export interface ComparedRun {
   notes: string[];
   mlflow_runs: ExperimentRun[];
   changes?: RunChanges;
+  unknown?: string;
 }
 
 export interface ConfirmedScore {
@@ -687,6 +691,13 @@ export interface Deployment {
   capture?: CaptureStatus;
   required_approval: string;
   production_differences: string[];
+  tier: string;
+  stopped_release?: Finding;
+  summary: string;
+  findings: Finding[];
+  can_roll_back: boolean;
+  metrics: ReleaseMetric[];
+  unserved_alias?: Finding;
   live?: LiveReport;
 }
 
@@ -844,6 +855,7 @@ export interface EventsRequest {
   follow: boolean;
   subject: string;
   limit: number;
+  search: string;
 }
 
 export interface ExperimentRun {
@@ -906,6 +918,12 @@ export interface FinalizeRequest {
   oldest_agent?: string;
 }
 
+export interface Finding {
+  level: string;
+  text: string;
+  remedy: string;
+}
+
 export interface FinishLoginRequest {
   code: string;
   verifier: string;
@@ -964,6 +982,7 @@ export interface GateView {
   sentence: string;
   reason_kind: string;
   condition_remarks: Record<string, string>;
+  approval_effect: string;
 }
 
 export interface GatedMetric {
@@ -1114,6 +1133,8 @@ export interface LineageGraph {
   judged_on: LineageNode[];
   judged: LineageNode[];
   unrecorded_judgements: number;
+  read_by: LineageReader[];
+  read_by_total: number;
 }
 
 export interface LineageNode {
@@ -1133,6 +1154,12 @@ export interface LineageNode {
   judged_on: string[];
   removal?: LineageRemoval;
   captured_from: string;
+}
+
+export interface LineageReader {
+  run: string;
+  stages: string[];
+  created_ms: number;
 }
 
 export interface LineageRemoval {
@@ -1167,6 +1194,7 @@ export interface LineageResponse {
   params: Record<string, string>;
   still_serving: string[];
   gate_sentence: string;
+  standing: string;
 }
 
 export interface ListBackupsRequest {
@@ -1502,6 +1530,7 @@ export interface Model {
   versions_total: number;
   pins: ReleasePin[];
   next_before: number;
+  findings: Finding[];
 }
 
 export interface ModelVersion {
@@ -1523,6 +1552,9 @@ export interface ModelVersion {
   made_from: string[];
   outdated: boolean;
   siblings: SiblingModel[];
+  standing: string;
+  metrics: ReleaseMetric[];
+  metrics_gate: string;
 }
 
 export interface MoveBlobsRequest {
@@ -1571,6 +1603,7 @@ export interface Node {
   link_slow: string;
   warning: string;
   gone: boolean;
+  holders: NodeHolder[];
 }
 
 export interface NodeBinding {
@@ -1588,6 +1621,12 @@ export interface NodeCacheRequest {
 export interface NodeCacheResponse {
   items: CacheItem[];
   limit_bytes: number;
+}
+
+export interface NodeHolder {
+  worker: string;
+  user: string;
+  since_ms: number;
 }
 
 export interface NodeUpgrade {
@@ -1761,6 +1800,7 @@ export interface QueueEntry {
   queued_at_ms: number;
   status: string;
   hidden: boolean;
+  reason: string;
 }
 
 export interface QueueRequest {
@@ -1838,6 +1878,7 @@ export interface Release {
   metrics: ReleaseMetric[];
   overridden?: GateOverride;
   experiment: string;
+  decisions: string[];
 }
 
 export interface ReleaseMetric {
@@ -2185,6 +2226,7 @@ export interface Revision {
   tokens?: TokenStats;
   input_models: Record<string, string>;
   failure: string;
+  restarts: number;
   feedback?: FeedbackDifference;
 }
 
@@ -2307,6 +2349,8 @@ export interface Run {
   command: string;
   reason_label: string;
   awaits_person: boolean;
+  earlier_ms: number;
+  task_groups: TaskGroup[];
 }
 
 export interface RunChanges {
@@ -2492,6 +2536,7 @@ export interface Stage {
   has_shards: boolean;
   reason_kind: string;
   deployment: string;
+  task_counts: TaskCount[];
 }
 
 export interface StageApproval {
@@ -2691,6 +2736,20 @@ export interface Task {
   reason_kind: string;
   cached_from: string;
   reads?: Reads;
+  exception: string;
+}
+
+export interface TaskCount {
+  state: string;
+  tasks: number;
+}
+
+export interface TaskGroup {
+  kind: string;
+  stage: string;
+  target: string;
+  alike: number;
+  cause: string;
 }
 
 export interface TokenInfo {
