@@ -70,7 +70,7 @@ fn no_code_decides_by_the_text_of_a_message() {
         if is_product_code(name) {
             let source = fs_err::read_to_string(&path).expect("the file is readable");
             let lines: Vec<&str> =
-                source.lines().take_while(|line| *line != "mod tests {").collect();
+                source.lines().take_while(|line| !line.ends_with("mod tests {")).collect();
             // The formatter may put the method on a line of its own.
             let pairs =
                 lines.windows(2).filter(|pair| may_search(pair[1])).map(|pair| pair.join("\n"));

@@ -71,7 +71,7 @@ fn commands_say_what_waits_and_how_each_release_ended() {
     assert!(!moved.stderr.contains("is pinned"), "a move forward: {}", moved.stderr);
     assert_contains(&moved.stderr, "runyard releases tiny");
     wait_for_output("deploy get tiny", "tiny@2 is waiting for approval by the operator role");
-    assert_contains(&call("deploy get tiny").stderr, "alias tiny@champion 1 --override-reason");
+    assert_contains(&call("deploy get tiny").stdout, "alias tiny@champion 1 --override-reason");
     assert_contains(&call("deploy promote tiny --reason ok").exits(0).stderr, "approved tiny@2;");
     wait_for_output("deploy get tiny -o template={serving_revision}", "2");
     assert_contains(&call("rollback tiny").exits(0).stderr, "model tiny@1");

@@ -157,7 +157,9 @@ fn compare_runs(ui: &mut WebUi, cluster: &Cluster) {
     ui.go("/fleet?tab=queue");
     let queue = json_of(cluster, "queue");
     shows(ui, ".queue .state", &each(&queue["items"], |it| label(&it["status"])));
-    shows(ui, ".queue td.wide", &each(&queue["items"], |it| text(&it["reason"])));
+    let why = json_of(cluster, "why busy-1/busy[1]");
+    ui.wait_for_text(&format!("Would help: {}", text(&why["items"][0]["cheapest_change"])));
+    ui.wait_for_text(&text(&queue["items"][0]["reason"]));
     assert!(text(&queue["items"][0]["reason"]).contains("GPUs busy"), "{queue}");
 }
 
