@@ -111,9 +111,14 @@ fn lines(records: &[SpoolRecord]) -> Vec<LogLine> {
 
     let mut lines = Vec::new();
     let mut partial_lines = [(Vec::new(), 0), (Vec::new(), 0)];
-    for record in records.iter().filter(|record| record.stream != OutputStream::Shim) {
+    let mut is_stderr = false;
+    for record in records {
         let RecordBody::Data(data) = &record.body else { continue };
-        let (bytes, at_ms) = &mut partial_lines[usize::from(record.stream == OutputStream::Stderr)];
+        // The shim's newline ends the line before it, because a server shares stderr with the command.
+        if record.stream != OutputStream::Shim {
+            is_stderr = record.stream == OutputStream::Stderr;
+        }
+        let (bytes, at_ms) = &mut partial_lines[usize::from(is_stderr)];
         *at_ms = record.at_ms;
         for part in data.split_inclusive(|byte| *byte == b'\n') {
             bytes.extend_from_slice(part);

@@ -39,6 +39,23 @@ fn own_error_wins_over_a_lost_peer_that_torchrun_calls_the_root_cause() {
 }
 
 #[test]
+fn unfinished_line_of_a_server_does_not_hide_the_next_line_of_the_command() {
+    let record = |(stream, text): (OutputStream, &str)| SpoolRecord {
+        offset: 0,
+        at_ms: 0,
+        stream,
+        body: RecordBody::Data(text.as_bytes().to_vec()),
+    };
+    let parts = [
+        (OutputStream::Stderr, "server | loading"),
+        (OutputStream::Shim, "\n"),
+        (OutputStream::Stderr, "KeyError: 1\n"),
+    ];
+    let texts: Vec<_> = lines(&parts.map(record)).into_iter().map(|line| line.text).collect();
+    assert_eq!(texts, ["KeyError: 1"]);
+}
+
+#[test]
 fn killed_rank_is_taken_from_the_report_of_torchrun() {
     let log = traceback("[rank0]: ", RESET) + &torchrun_report(1, -11);
     assert_eq!(found(&log, 0), Some((Some(1), "(killed by signal 11)".into(), false)));
