@@ -118,6 +118,44 @@ fn alias_that_a_deployment_follows_is_not_live_by_itself() {
     assert!(!standing::is_live_undeployed(&env.state, &model, &name));
 }
 
+#[test]
+fn adapter_is_not_live_by_itself_until_its_deployment_is_removed() {
+    let mut env = serving_fixture();
+    let name: runyard_types::AliasName = "champion".parse().expect("a name");
+    let mut adapter = entity::Model::clone(env.state.models.values().next().expect("a model"));
+    adapter.name = "sql".parse().expect("a name");
+    let alias = entity::Alias { version: 1, protected: true, ..Default::default() };
+    adapter.aliases.insert(name.clone(), alias);
+    assert!(standing::is_live_undeployed(&env.state, &adapter, &name));
+
+    change_deployment(&mut env, |deployment| add_adapter(deployment, "model://sql@champion"));
+    assert!(!standing::is_live_undeployed(&env.state, &adapter, &name));
+
+    change_deployment(&mut env, |deployment| deployment.removed_up_to = 1);
+    assert!(standing::is_live_undeployed(&env.state, &adapter, &name));
+}
+
+/// Adds the input `sql` to the first revision.
+fn add_adapter(deployment: &mut entity::Deployment, source: &str) {
+    let spec = &mut deployment.revisions[0].spec;
+    let resolved = entity::ResolvedInput {
+        name: "sql".into(),
+        declared_source: source.into(),
+        source: entity::ResolvedSource::Tree(spec.model_root),
+        workspace_path: None,
+        matrix_dir: None,
+        arch: None,
+        warning: None,
+    };
+    spec.inputs.push(entity::WorkerInput {
+        resolved,
+        include: Vec::new(),
+        hub: None,
+        chosen_patterns: Vec::new(),
+        may_be_empty: false,
+    });
+}
+
 #[tokio::test]
 async fn replica_is_ready_only_in_the_rotation_of_a_connected_gateway() {
     let (server, models) = start(serving_fixture()).await;
@@ -175,25 +213,7 @@ async fn outcomes_of_all_gateways_reach_the_view_the_history_and_the_metrics() {
 #[tokio::test]
 async fn tokens_and_adapters_reach_the_view_and_the_metrics() {
     let mut env = serving_fixture();
-    change_deployment(&mut env, |deployment| {
-        let spec = &mut deployment.revisions[0].spec;
-        let resolved = entity::ResolvedInput {
-            name: "sql".into(),
-            declared_source: format!("model://{}@moved", spec.model),
-            source: entity::ResolvedSource::Tree(spec.model_root),
-            workspace_path: None,
-            matrix_dir: None,
-            arch: None,
-            warning: None,
-        };
-        spec.inputs.push(entity::WorkerInput {
-            resolved,
-            include: Vec::new(),
-            hub: None,
-            chosen_patterns: Vec::new(),
-            may_be_empty: false,
-        });
-    });
+    change_deployment(&mut env, |deployment| add_adapter(deployment, "model://digits@moved"));
     let (server, models) = start(env).await;
     let stats = |times: u64| runyard_proto::v1::TokenStats {
         answers: 3 * times,
