@@ -17,6 +17,7 @@ interface DiffText {
 const FILE_TITLES = ["Change", "Path", "Size", "Rows", "Columns", "Note"];
 const COLUMN_TITLES = ["Column", "Changed", "Drift", "How"];
 const WRAPPED = ["Path", "Columns", "Note", "Column", "How"];
+const MESSAGES = ["Note", "How"];
 const FILES_SHOWN = 20;
 
 /** Without `against`, every file counts as added. */
@@ -87,7 +88,9 @@ function FileTable({ label, titles, diff: { files, files_total } }: { label: str
 
 /** Leaves out the columns without a title or without any text. */
 function CellTable({ label, titles, rows }: { label: string; titles: string[]; rows: string[][] }) {
-  const columns = titles.flatMap((title, at): Column<string[]>[] =>
-    title && rows.some((row) => row[at]) ? [{ key: title, title, class: WRAPPED.includes(title) ? "diff-text" : undefined, render: (row) => row[at] }] : []);
+  const columns = titles.flatMap((title, at): Column<string[]>[] => {
+    const render = (row: string[]) => (MESSAGES.includes(title) ? <Message text={row[at] ?? ""} /> : row[at]);
+    return title && rows.some((row) => row[at]) ? [{ key: title, title, class: WRAPPED.includes(title) ? "diff-text" : undefined, render }] : [];
+  });
   return rows.length > 0 ? <DataTable label={label} columns={columns} rows={rows} rowKey={(row) => row.join("\n")} /> : null;
 }

@@ -29,7 +29,7 @@ export function Revisions({ deployment }: { deployment: Deployment }) {
     },
     { key: "state", title: "State", render: (it) => <StateBadge state={["down", "asleep", "waiting"].includes(deployment.health) && it.state === "serving" ? deployment.health : it.state} /> },
     { key: "action", title: "", class: "row-action", render: (it) => targets.includes(it) && <RollbackButton deployment={deployment} to={it} /> },
-    { key: "model", title: "Model", render: (it) => <ModelLink revision={it} /> },
+    { key: "model", title: "Model", class: "long-name", render: (it) => <ModelLink revision={it} /> },
     { key: "traffic", title: "Traffic", numeric: true, render: (it) => `${it.weight_permille / 10}%` },
     { key: "requests", title: "Requests", numeric: true, render: (it) => <RequestCount revision={it} /> },
     { key: "errors", title: "Errors", numeric: true, render: (it) => <>{it.errors > 0 && <span class="muted">{formatCount(it.errors)} · </span>}<ErrorRate revision={it} /></> },

@@ -31,9 +31,9 @@ function Concern({ deployment: { status_notes, findings } }: { deployment: Deplo
 }
 
 const columns = (usage: UsageResponse | undefined): Column<Deployment>[] => [
-  { key: "name", title: "Deployment", render: (it) => <a href={links.deployment(it.name)}><b>{it.name}</b></a> },
+  { key: "name", title: "Deployment", class: "long-name", render: (it) => <a href={links.deployment(it.name)}><b>{it.name}</b></a> },
   { key: "state", title: "State", render: (it) => <DeploymentBadges deployment={it} /> },
-  { key: "model", title: "Serving", render: ofServing((it) => <ModelLink revision={it} />) },
+  { key: "model", title: "Serving", class: "long-name", render: ofServing((it) => <ModelLink revision={it} />) },
   { key: "traffic", title: "Traffic", render: (it) => hasGatewayTraffic(it) && <TrafficSplit deployment={it} /> },
   { key: "replicas", title: "Ready", numeric: true, render: ofServing((it, { published }) => !published && readyReplicas(it)) },
   { key: "requests", title: "Requests, 30 d", numeric: true, render: (it) => usage?.requests && hasGatewayTraffic(it) && formatCount(usageOf(usage, it)?.requests ?? 0) },

@@ -7,13 +7,13 @@ import { IMAGE_BYTES_MAX } from "../../artifacts/FilePreview";
 import { formatBytes } from "../../format";
 import { cellsOf, filesOf, type ChangedExample, type ExampleFile, type FileColumn } from "./changes";
 
-/** Shows the baseline's file beside the candidate's, or one file if the models share it. */
-export function ExampleMedia({ example, column, baseline }: { example: ChangedExample; column: FileColumn; baseline: string }) {
+/** Shows the baseline's file beside the candidate's, or one file if the models share it. The whole row has `filesInRow` files. */
+export function ExampleMedia({ example, column, baseline, filesInRow }: { example: ChangedExample; column: FileColumn; baseline: string; filesInRow: number }) {
   const [before, after] = filesOf(example, column.name);
   if (!before && !after) return <div class="example-text muted">{cellsOf(example, column.name)[1]}</div>;
   const sides = column.isShared ? [{ label: column.name, file: after }] : [{ label: baseline, file: before }, { label: "Candidate", file: after }];
   return (
-    <div class="example-media">
+    <div class="example-media" style={{ "--files": filesInRow }}>
       {sides.map(({ label, file }, index) => (
         <figure key={index} title={file?.path}>
           {file ? <MediaFile key={file.source} file={file} label={`${label}: ${file.path}`} /> : <p>No file</p>}

@@ -112,10 +112,11 @@ function ExampleTable({ diff, baseline, isOfSet }: { diff: GateDiff; baseline: s
   });
   const same = texts.filter((name) => !differsIn(examples, name)).map(textColumn);
   const changed = texts.filter((name) => differsIn(examples, name)).map(textColumn);
+  const filesInRow = media.reduce((sum, it) => sum + (it.isShared ? 1 : 2), 0);
   const mediaColumns = media.map((column) => ({
     key: `file ${column.name}`,
     title: <div class="example-text">{column.name}</div>,
-    render: (it: ChangedExample) => <ExampleMedia example={it} column={column} baseline={baseline} />,
+    render: (it: ChangedExample) => <ExampleMedia example={it} column={column} baseline={baseline} filesInRow={filesInRow} />,
   }));
   const scoreColumns: Column<ChangedExample>[] = [
     { key: "baseline", title: baseline, numeric: true, class: "muted", render: (it) => scores(it)[0] },

@@ -65,7 +65,7 @@ function VersionTable({ model }: { model: Model }) {
     { key: "status", title: "Status", render: (it) => <StateBadge state={it.standing} /> },
     ...names.map(scoreColumn),
     { key: "description", title: "Description", wide: true, render: (it) => <span class="clamped">{it.description || <span class="muted">{it.source}</span>}</span> },
-    { key: "run", title: "Run", render: (it) => <RunLink run={it.run} /> },
+    { key: "run", title: "Run", class: "long-name", render: (it) => <RunLink run={it.run} /> },
     { key: "commit", title: "Commit", class: "muted", render: (it) => <ShortHash hash={it.commit} /> },
     { key: "size", title: "Size", numeric: true, render: (it) => (it.files > 0 ? formatBytes(it.bytes) : "") },
     { key: "age", title: "Registered", class: "muted", render: (it) => <Age ms={it.created_ms} /> },

@@ -11,17 +11,17 @@ const RELEASES_SHOWN = 10;
 
 const COLUMNS: Column<Release>[] = [
   { key: "when", title: "When", class: "muted", render: (it) => <Age ms={it.created_ms} /> },
-  { key: "model", title: "Model", render: ({ model, model_version: version }) => (version > 0 ? <a href={links.model(model, { version })}>{model}@{version}</a> : model) },
+  { key: "model", title: "Model", class: "long-name", render: ({ model, model_version: version }) => (version > 0 ? <a href={links.model(model, { version })}>{model}@{version}</a> : model) },
   { key: "outcome", title: "Outcome", render: ({ state }) => <StateBadge state={state} tone={state === "waiting" ? "warn" : undefined} /> },
-  { key: "by", title: "By", render: (it) => (it.run ? <RunLink run={it.run} /> : it.principal) },
+  { key: "reason", title: "Reason", wide: true, render: (it) => <Reason release={it} /> },
+  { key: "by", title: "By", class: "long-name", render: (it) => (it.run ? <RunLink run={it.run} /> : it.principal) },
   { key: "commit", title: "Commit", class: "muted", render: (it) => <ShortHash hash={it.commit} /> },
   { key: "data", title: "Data", render: (it) => it.datasets.map((reference) => <DatasetLink key={reference} reference={reference} />) },
   { key: "verdict", title: "Verdict", render: (it) => it.verdict.replace("_", " ") + (it.overridden ? ", overridden" : "") },
   { key: "approver", title: "Approver", render: (it) => it.approvers.join(", ") },
-  { key: "reason", title: "Reason", wide: true, render: (it) => <Reason release={it} /> },
 ];
 
-/** Leaves out the columns that no release has a value for, and adds one for each check. */
+/** Leaves out the columns that no release has a value for, and adds one for each check after the outcome. */
 function columnsFor(releases: Release[]): Column<Release>[] {
   const isFilled: Record<string, boolean> = {
     commit: releases.some((it) => it.commit),
@@ -31,7 +31,7 @@ function columnsFor(releases: Release[]): Column<Release>[] {
   };
   const checks = new Set(releases.flatMap((it) => it.metrics.map(({ check }) => check)));
   const columns = COLUMNS.filter(({ key }) => isFilled[key] ?? true).map((it): Column<Release> => ({ ...it, class: `release-${it.key} ${it.class ?? ""}` }));
-  return columns.toSpliced(-1, 0, ...[...checks].map(metricColumn));
+  return columns.toSpliced(columns.findIndex(({ key }) => key === "reason"), 0, ...[...checks].map(metricColumn));
 }
 
 function metricColumn(check: string): Column<Release> {

@@ -21,8 +21,9 @@ export function FailureCause({ run }: { run: Run }) {
     return () => observer.disconnect();
   }, []);
   const { data } = useQuery(wasSeen ? ["failure", run.uid, run.ended_ms] : null, (signal) => loadFailures(run.name, signal), { intervalMs: 0 });
-  const [first, ...others] = data ?? [];
-  const more = others.length > 0 ? `, and ${plural(others.length, "other cause")}` : "";
+  const first = data?.[0];
+  const others = new Set(data?.map(({ cause }) => cause)).size - 1;
+  const more = others > 0 ? `, and ${plural(others, "other cause")}` : "";
   const text = first?.cause ? (run.stages.length > 1 ? `${first.stage}: ` : "") + first.cause + more : run.reason;
   return <span ref={element} class="truncate run-note bad" title={text}><a href={links.run(run.name)}><Message text={text} /></a></span>;
 }
