@@ -129,6 +129,19 @@ impl RecordedAnswer {
                     address.as_str().unwrap_or_default().replace(&project_suffix, "/").into();
             }
         }
+        // An added warning: before 0.7.0, a deploy task did not mention a later rollback.
+        if self.command.starts_with("describe") && !cluster.release.is_since("0.7.0") {
+            let stages = current.get_mut("stages").and_then(Value::as_array_mut);
+            let tasks = (stages.into_iter().flatten())
+                .filter_map(|stage| stage.get_mut("tasks").and_then(Value::as_array_mut))
+                .flatten();
+            for warning in tasks.filter_map(|task| task.get_mut("warning")) {
+                let notes = ["was later rolled back", "is being rolled back"];
+                if warning.as_str().is_some_and(|text| notes.iter().any(|it| text.contains(it))) {
+                    *warning = "".into();
+                }
+            }
+        }
         // A corrected result: before 0.7.0, a revision that a rollback restarted named no run.
         if self.command.starts_with("deploy get")
             && !cluster.release.is_since("0.7.0")

@@ -221,6 +221,7 @@ fn task(state: &State, soft_state: &LeaderSoftState, task: &Task) -> v1::Task {
         ended_ms: task.ended_at.map_or(0, |at| at.0),
         summary: task.result.summary.clone(),
         warning: diagnosis::hang_warning(task)
+            .or_else(|| deploy_notes::rollback_note(state, task))
             .or_else(|| deploy_notes::rollout_warning(state, soft_state, task))
             .or_else(|| deploy_notes::replica_warning(state, soft_state, task))
             .or_else(|| {

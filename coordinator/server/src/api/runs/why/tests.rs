@@ -172,6 +172,7 @@ fn why_says_that_the_runs_revision_was_rolled_back_later() {
 
     let sentence = ask(&env, "big-1").sentence;
     assert!(sentence.ends_with("revision 1 was later rolled back: wrong labels"), "{sentence}");
+    assert_eq!(deploy_task_warning(&env), "digits revision 1 was later rolled back: wrong labels");
 }
 
 #[test]
