@@ -14,7 +14,7 @@ mod replay_view;
 mod replicas;
 mod rollback;
 mod rollout;
-mod standing;
+pub(super) mod standing;
 #[cfg(test)]
 mod tests;
 mod versions;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_pipeline::ModelAt;
 use runyard_proto::v1;
-use runyard_state::entity::{Deployment, Model, Release};
+use runyard_state::entity::{Deployment, Model, ModelVersion, Release};
 use runyard_state::{ReleaseSubject, State};
 use runyard_types::AliasName;
 use runyard_types::states::{ReleaseState, VersionStatus};
@@ -70,6 +70,26 @@ impl<'a> Standing<'a> {
         // A hotfix or a person's move of an alias is a release without scores.
         let scored = releases.iter().map(|(_, it)| *it).find(|it| !it.metrics.is_empty());
         Self { label, scored }
+    }
+}
+
+/// Returns the recorded status of `version`, unless a rollback has skipped it since it served.
+pub(in crate::api) fn status(
+    state: &State,
+    model: &Model,
+    version: &ModelVersion,
+) -> VersionStatus {
+    if version.status != VersionStatus::Served {
+        return version.status;
+    }
+    let releases = (state.releases_of(&model.project, &model.name))
+        .filter(|it| it.version == Some(version.number))
+        .map(|it| (state.release_status(it, None).state, it));
+    let label = Standing::from_releases(version.status, releases.collect()).label;
+    if label == ReleaseState::RolledBack.as_str() {
+        VersionStatus::RolledBack
+    } else {
+        version.status
     }
 }
 
@@ -193,6 +213,7 @@ mod tests {
             (vec![(RolledBack, &second), (Live, &first)], ("live", 0.98)),
             (vec![(Live, &hotfix), (Replaced, &second), (Replaced, &first)], ("live", 1.0)),
             (vec![(Replaced, &first)], ("replaced", 0.98)),
+            (vec![(RolledBack, &first)], ("rolled_back", 0.98)),
         ] {
             let Standing { label, scored } =
                 Standing::from_releases(VersionStatus::Served, releases);

@@ -12,6 +12,8 @@ use runyard_state::entity::{Ancestor, ModelVersion, Revision, TaskState};
 use runyard_types::states::RemovalState;
 use runyard_types::{DeploymentName, ProjectName, TaskKey};
 
+use crate::api::models::standing;
+
 /// Maximum number of nodes in each direction, which keeps the response within a message.
 const NODES_MAX: usize = if cfg!(test) { 5_000 } else { 50_000 };
 const READERS_MAX: usize = 100;
@@ -308,7 +310,7 @@ impl ProjectRecords<'_> {
                     let aliases =
                         model.aliases.iter().filter(|(_, alias)| alias.version == *number);
                     node.aliases = aliases.map(|(name, _)| name.to_string()).collect();
-                    node.state = version.status.as_str().to_owned();
+                    node.state = standing::status(self.state, model, version).as_str().to_owned();
                     node.commit = version.commit.clone();
                     node.source = version.source.clone().unwrap_or_default();
                     node.run = run_of(version.task.as_ref());
