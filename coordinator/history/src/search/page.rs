@@ -255,6 +255,13 @@ impl NameCounts {
             _ => (&self.tags, "tags"),
         };
 
+        let (verb, hint) = match field {
+            RunField::Metric(_) => {
+                ("logged ", " (gates' scores cannot be searched; `runyard gate show RUN` has them)")
+            }
+            _ => ("", ""),
+        };
+
         let groups = [("params", &self.params), ("metrics", &self.metrics), ("tags", &self.tags)];
         let other_group = groups.into_iter().find(|(_, counts)| counts.contains_key(name));
         let suggestion = other_group.map(|(group, _)| (group, name));
@@ -262,14 +269,14 @@ impl NameCounts {
             .or_else(|| Some((group, closest_match(name, by_frequency(group_counts))?)))
         {
             Some((group, name)) => format!("did you mean `{group}.{name}`?"),
-            None if group_counts.is_empty() => format!("no run has any {kind} yet"),
+            None if group_counts.is_empty() => format!("no run has {verb}any {kind} yet"),
             None => {
                 let common_names: Vec<&str> = by_frequency(group_counts).take(10).collect();
                 format!("the most common are {}", common_names.join(", "))
             }
         };
         SearchError(format!(
-            "no run has the {kind} `{}`; {remedy}",
+            "no run has {verb}the {kind} `{}`{hint}; {remedy}",
             truncate_with_ellipsis(name, 100)
         ))
     }

@@ -103,6 +103,7 @@ fn mistakes_are_errors_with_a_remedy() {
         ("dropout = 1", "`params.dropout`"),
         ("params.rl = 1", "no run has the parameter `rl`; did you mean `params.lr`?"),
         ("metrics.loss < 1", "did you mean `metrics.val/loss`?"),
+        ("metrics.accuracy > 0.9", "no run has logged the metric `accuracy` (gates' scores"),
         ("metrics.lr < 1", "did you mean `params.lr`?"),
         ("state = failed and params.xyz = 1", "the most common are batch size, lr"),
         ("state = success", "did you mean `succeeded`?"),
