@@ -3,16 +3,16 @@
 import "./compare.css";
 
 import { useState } from "preact/hooks";
-import type { ComparedRun, CompareRunsResponse, ExperimentRun } from "../../api";
+import { useRpc, type ComparedRun, type CompareRunsResponse, type ExperimentRun } from "../../api";
 import { CurveGrid, useCurves } from "../../charts/MetricCharts";
 import { targetLabel } from "../../charts/panels";
-import { Card, DataTable, EmptyState, Icon, Loaded, Message, Notice, numberOrText, Page, Segmented, StateIcon, type Column } from "../../components";
+import { Card, DataTable, EmptyState, Facts, Icon, Loaded, Message, Notice, numberOrText, Page, Segmented, StateIcon, type Column } from "../../components";
 import { columnFormat, entryOf, plural } from "../../format";
 import { links, runOf, useListParam, useParam } from "../../router";
 import { seriesColor } from "../../theme";
 import { RunTags } from "../run/RunTags";
 import { differingParams } from "../runs/fields";
-import { comparedMetrics, paramNames, type ComparedMetric } from "./table";
+import { comparedMetrics, describeChanges, paramNames, type ComparedMetric } from "./table";
 
 /** The table shows at most this many parameters, and as many metrics. */
 const COLUMNS_MAX = 60;
@@ -73,6 +73,17 @@ function RunCell({ row: { item, run, index } }: { row: Row }) {
   );
 }
 
+/** Has its own request, so that polls of the curves and zooming do not compare the code again. */
+function Changes({ targets }: { targets: string[] }) {
+  const { data } = useRpc("Experiments/CompareRuns", { targets, summary_only: true, changes: true, skip_unknown: true }, { intervalMs: 0 });
+  const changes = data?.items.flatMap((item) => item.changes ?? []) ?? [];
+  return !changes[0] ? null : (
+    <Card title={`What differs from ${changes[0].base_run}`} class="compared-changes">
+      <Facts items={changes.map((it) => [it.run, describeChanges(it).map((line) => <div key={line}><Message text={line} /></div>)])} />
+    </Card>
+  );
+}
+
 function Comparison({ curves, onRemove }: { curves: CompareRunsResponse; onRemove: (index: number) => void }) {
   const [hidden] = useListParam("hide");
   const [paramChoice, setParamChoice] = useParam("params");
@@ -115,6 +126,7 @@ function Comparison({ curves, onRemove }: { curves: CompareRunsResponse; onRemov
         <DataTable label="Compared runs" columns={columns} rows={rows} rowKey={({ index }) => index} onRowHover={(row) => setHovered(row?.run.target)} />
         {omitted > 0 && <div class="table-foot">The table leaves out {plural(omitted, "column")}. The command above prints them all.</div>}
       </Card>
+      {rows.length > 1 && <Changes key={rows.map(({ run }) => run.state).join()} targets={rows.map(({ run }) => run.target)} />}
       <CurveGrid curves={curves} hidden={hidden} highlight={hovered !== undefined && hidden.includes(hovered) ? undefined : hovered} />
     </>
   );

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { metricPanels } from "../../charts/panels";
 import { testCurve, testRun } from "../../charts/testing";
-import { comparedMetrics } from "./table";
+import { comparedMetrics, describeChanges } from "./table";
 
 const ITEMS = [
   testRun("a-1", [testCurve("loss", [1, 5], { lower_is_better: true }), testCurve("lr", [9, 1])]),
@@ -30,4 +30,15 @@ test("a chart's figure is the task's last report, which is ahead of its curve", 
   const item = testRun("a-1", [testCurve("loss", [3, 2])]);
   item.summary!.metrics = { loss: 1 };
   assert.equal(metricPanels([item])[0]?.curves[0]?.latest, 1);
+});
+
+test("a comparison names the code and the data that differ", () => {
+  const same = { run: "b-1", base_run: "a-1", files: [], file_count: 0, code_note: "", inputs: [], input_count: 0 };
+  const files = [{ path: "train.py", change: "changed", diff: "", diff_note: "" }];
+  const inputs = [{ stage: "train", name: "data", before: "dataset://wine@1", after: "dataset://wine@2" }];
+  assert.deepEqual(describeChanges(same), ["The same code", "The same inputs"]);
+  assert.deepEqual(describeChanges({ ...same, files, file_count: 3, inputs, input_count: 1 }), [
+    "Code: train.py (changed), and 2 more files",
+    "Input data of train: dataset://wine@1 → dataset://wine@2",
+  ]);
 });

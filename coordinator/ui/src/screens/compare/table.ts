@@ -1,8 +1,9 @@
 // The parameters and metrics by which compared runs differ.
 
-import type { ComparedRun, MetricCurve } from "../../api/types";
+import type { ComparedRun, MetricCurve, RunChanges } from "../../api/types";
 import { isResultMetric } from "../../charts/panels";
 import { sortRows } from "../../components/sorting";
+import { plural } from "../../format";
 
 export interface ComparedMetric {
   key: string;
@@ -35,4 +36,16 @@ export function comparedMetrics(items: ComparedRun[], statistic: "last" | "best"
     const hasWinner = lowerIsBetter !== undefined && new Set(finite).size > 1;
     return { key, lowerIsBetter, values, winner: hasWinner ? (lowerIsBetter ? Math.min : Math.max)(...finite) : undefined };
   });
+}
+
+const FILES_SHOWN = 10;
+
+/** Returns a line for the code, and one for each input that differs from that of the first run. */
+export function describeChanges({ files, file_count, code_note, inputs, input_count }: RunChanges): string[] {
+  const paths = files.slice(0, FILES_SHOWN).map(({ path, change }) => `${path} (${change})`);
+  if (file_count > paths.length) paths.push(`and ${plural(file_count - paths.length, "more file")}`);
+  const code = code_note ? `The code is not compared: ${code_note}` : file_count > 0 ? `Code: ${paths.join(", ")}` : "The same code";
+  const lines = inputs.map(({ stage, name, before, after }) => `Input ${name} of ${stage}: ${before || "–"} → ${after || "–"}`);
+  if (input_count > inputs.length) lines.push(`And ${plural(input_count - inputs.length, "more input")}`);
+  return [code, ...(input_count > 0 ? lines : ["The same inputs"])];
 }

@@ -8,7 +8,7 @@ import { describeFailures, total } from "./outcomes";
 import { Percentile, readyReplicas, RequestCount, ServedModels, SuccessRate } from "./parts";
 import { hasGatewayTraffic } from "./status";
 import { formatTokens } from "./tokens";
-import { usageOf, usageStart } from "./usage";
+import { includesTraffic, usageOf, usageStart } from "./usage";
 
 export function useUsage(isNeeded = true) {
   return useRpc("Fleet/GetUsage", isNeeded ? { since_ms: usageStart(Date.now()) } : null, { intervalMs: 10_000 }).data;
@@ -33,7 +33,7 @@ export function RevisionStats({ deployment, revision }: { deployment: Deployment
         [isLive ? "Live model" : "New model", <ServedModels revision={revision} />, <>revision {number}{restarts > 0 && ` (restart of ${restarts})`}, created <Age ms={revision.created_ms} /></>],
         ["Released by", run && <RunLink run={run} />, commit && <>commit <ShortHash hash={commit} />{git?.dirty && " with uncommitted changes"}</>],
         ["Replicas ready", !published && <span class={health === "down" && !revision.replicas.some((it) => it.ready) ? "bad" : undefined}>{readyReplicas(revision)}</span>, scaling],
-        data && usage
+        data && usage && includesTraffic(usage, revision)
           ? ["Requests", formatCount(usage.requests), `to all revisions, since ${formatTime(data.requests?.complete_since_ms ?? data.since_ms)}`]
           : ["Requests", hasTraffic && <RequestCount revision={revision} />, "to this revision"],
         ["Succeeded", hasTraffic && <SuccessRate revision={revision} health={health} />, failures],

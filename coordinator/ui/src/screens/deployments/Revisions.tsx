@@ -1,6 +1,6 @@
 // A deployment's revisions, and the replicas of one of them.
 
-import type { Deployment, Replica, Revision } from "../../api";
+import { useRpc, type Deployment, type Replica, type Revision } from "../../api";
 import { Age, Card, CliCommand, DataTable, Facts, Message, StateBadge, type Column } from "../../components";
 import { formatCount, formatNumber } from "../../format";
 import { hrefWith, links, useParam } from "../../router";
@@ -21,6 +21,8 @@ export function Revisions({ deployment }: { deployment: Deployment }) {
   const all = deployment.revisions.toReversed();
   const selected = all.find((it) => String(it.number) === chosen) ?? revisionToUndo(deployment) ?? all[0];
   const targets = rollbackTargets(deployment);
+  const model = useRpc("Models/GetModel", targets[0] ? { name: targets[0].model } : null).data;
+  const wasRolledBack = (it: Revision) => it.model === model?.name && model.versions.some(({ version, standing }) => version === it.model_version && standing === "rolled_back");
   const columns: Column<Revision>[] = [
     {
       key: "number",
@@ -28,7 +30,7 @@ export function Revisions({ deployment }: { deployment: Deployment }) {
       render: ({ number }) => <a href={hrefWith({ revision: number })}><span class="swatch" style={{ background: `var(${revisionColor(number)})` }} /> <b>{number}</b></a>,
     },
     { key: "state", title: "State", render: (it) => <StateBadge state={["down", "asleep", "waiting"].includes(deployment.health) && it.state === "serving" ? deployment.health : it.state} /> },
-    { key: "action", title: "", class: "row-action", render: (it) => targets.includes(it) && <RollbackButton deployment={deployment} to={it} /> },
+    { key: "action", title: "", class: "row-action", render: (it) => targets.includes(it) && <RollbackButton deployment={deployment} to={it} wasRolledBack={wasRolledBack(it)} /> },
     { key: "model", title: "Model", class: "long-name", render: (it) => <ModelLink revision={it} /> },
     { key: "traffic", title: "Traffic", numeric: true, render: (it) => `${it.weight_permille / 10}%` },
     { key: "requests", title: "Requests", numeric: true, render: (it) => <RequestCount revision={it} /> },

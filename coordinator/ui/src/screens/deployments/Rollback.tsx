@@ -1,6 +1,6 @@
 import { rpc, type Deployment, type Revision } from "../../api";
 import { ActionButton } from "../../components";
-import { defaultTarget, revisionToUndo } from "./rollout";
+import { defaultTarget, modelsToMark, revisionToUndo } from "./rollout";
 
 function describe({ number, model, model_version, input_models, commit }: Revision): string {
   const models = [`${model}@${model_version}`, ...Object.values(input_models)].join(" + ");
@@ -8,7 +8,7 @@ function describe({ number, model, model_version, input_models, commit }: Revisi
 }
 
 /** Rolls back to the revision `to`, or else to the one that `runyard rollback` would choose. */
-export function RollbackButton({ deployment, to }: { deployment: Deployment; to?: Revision }) {
+export function RollbackButton({ deployment, to, wasRolledBack }: { deployment: Deployment; to?: Revision; wasRolledBack?: boolean }) {
   const { name } = deployment;
   const from = revisionToUndo(deployment);
   if (!from) return null;
@@ -16,6 +16,7 @@ export function RollbackButton({ deployment, to }: { deployment: Deployment; to?
   if (!to && !deployment.can_roll_back) return null;
 
   const target = to ?? defaultTarget(deployment);
+  const marked = modelsToMark(deployment, from, target);
   const takeover = !target
     ? "The newest earlier revision with a good model is started again, and takes over when it is ready."
     : target.state === "retired"
@@ -30,15 +31,16 @@ export function RollbackButton({ deployment, to }: { deployment: Deployment; to?
       title={`Roll back revision ${from.number} of ${name}?`}
       kind={to ? undefined : "danger"}
       role="operator"
-      reason="optional"
+      reason={wasRolledBack ? "required" : "optional"}
       cli={(reason) => ["rollback", name, ...(to ? ["--to", String(to.number)] : []), ...(reason ? [`--reason=${reason}`] : [])]}
       perform={(reason) => rpc("Models/Rollback", { deployment: name, to_revision: to?.number ?? 0, reason })}
     >
       {effect}
       {!to && target?.state === "warm" && " If that only repeats the current release, the last release that differs takes over instead."}
-      {target?.model_root !== from.model_root &&
-        ` ${target ? "" : "If that has another model, "}${from.model}@${from.model_version} is marked as rolled back. Other deployments that serve it keep serving it.`}
-      {to && " If the target's model was rolled back earlier, a reason allows it again."}
+      {marked.length > 0 &&
+        ` ${target ? "" : "If that has another model, "}${marked.join(", ")} ${marked.length > 1 ? "are" : "is"} marked as rolled back. Other deployments keep serving what they serve.`}
+      {!to && target?.state !== "serving" && " Any release that the rollback skips is marked as well."}
+      {to && wasRolledBack && ` ${to.model}@${to.model_version} was rolled back earlier. Your reason allows it again.`}
       {deployment.pins.length === 0 && <p>If no pin appears afterwards, press Pin, or a commit or new data can undo the rollback.</p>}
     </ActionButton>
   );

@@ -1,11 +1,11 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import type { Deployment, Rollout } from "../../api/types";
+import type { Deployment, Revision, Rollout } from "../../api/types";
 import { lastDayCurves } from "./lastDay";
 import { bucketLabel, latencyBuckets, percentileBucket } from "./latency";
 import { successLabel } from "./outcomes";
-import { defaultTarget, rollbackTargets } from "./rollout";
+import { defaultTarget, modelsToMark, rollbackTargets } from "./rollout";
 import { promoterRole } from "./rolloutSteps";
 import { trafficRates } from "./traffic";
 
@@ -71,4 +71,12 @@ test("a restart cannot be rolled back to the revision that it restarts", () => {
   const revisions = ["retired", "retired", "rolled_back", "serving"].map((state, at) => ({ number: at + 1, state, restarts: at === 3 ? 2 : 0 }));
 
   assert.deepEqual(rollbackTargets({ revisions, serving_revision: 4 } as Deployment).map((it) => it.number), [1]);
+});
+
+test("a rollback marks the models of the releases that it skips", () => {
+  const revision = (number: number, state: string) => ({ number, state, model: "digits", model_version: number, model_root: `root ${number}` }) as Revision;
+  const [first, previous, live] = [revision(1, "retired"), revision(4, "warm"), revision(5, "serving")];
+  const deployment = { revisions: [first, revision(2, "retired"), revision(3, "failed"), previous, live] } as Deployment;
+  assert.deepEqual(modelsToMark(deployment, live, first), ["digits@2", "digits@4", "digits@5"]);
+  assert.deepEqual(modelsToMark(deployment, live, previous), ["digits@5"]);
 });

@@ -7,7 +7,7 @@ import { describeFailures } from "./outcomes";
 import { chosenTab } from "./tabs";
 import { formatTokens } from "./tokens";
 import { newestPoints, releaseTrends } from "./trend";
-import { usageOf, usageStart } from "./usage";
+import { includesTraffic, usageOf, usageStart } from "./usage";
 
 const deployment = (fields: object) => ({ state: "serving", revisions: [], pins: [], ...fields }) as unknown as Deployment;
 const release = (state: string, value: number, metric = "f1") => ({ state, metrics: ["overall", "slices"].map((check) => ({ check, metric, value })) }) as Release;
@@ -49,4 +49,9 @@ test("the last day's totals are those of one revision, or of all", () => {
 test("a sum of tokens says when answers are missing from it", () => {
   const format = (sum: number, uncounted_answers: number) => formatTokens(sum, { uncounted_answers });
   assert.deepEqual([format(1200, 0), format(7, 1), format(0, 1)], ["1,200", "over 7", "unknown"]);
+});
+
+test("a usage report without the first requests is not shown", () => {
+  const includes = (requests: number, success: number) => includesTraffic({ requests }, { outcomes: { success } });
+  assert.deepEqual([includes(0, 5), includes(5, 5), includes(0, 0)], [false, true, true]);
 });

@@ -30,6 +30,14 @@ export function defaultTarget(deployment: Deployment): Revision | undefined {
   return targets.find((it) => it.state === "serving") ?? targets.find((it) => it.state === "warm");
 }
 
+/** Returns the models that a rollback from `from` to `target` marks as rolled back: its own, and those of the releases that it skips. */
+export function modelsToMark({ revisions }: Deployment, from: Revision, target: Revision | undefined): string[] {
+  const isSkipped = ({ number, state, restarts }: Revision) =>
+    target && number > target.number && number < from.number && (state === "serving" || (!restarts && ["warm", "retired"].includes(state)));
+  const marked = [...revisions.filter(isSkipped), from].filter((it) => it.model_root !== target?.model_root);
+  return [...new Set(marked.map((it) => `${it.model}@${it.model_version}`))];
+}
+
 /** Returns the waiting release, except during a rollout: the same request would promote that rollout instead. */
 export function approvableRelease({ rollout, waiting_release }: Deployment): WaitingRelease | undefined {
   return rollout ? undefined : waiting_release;

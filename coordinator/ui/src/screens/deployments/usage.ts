@@ -1,6 +1,7 @@
 // A deployment's part of what `runyard usage` reports. Unlike the gateways' counters, it outlasts a restart.
 
-import type { Deployment, RequestUsage, UsageResponse } from "../../api/types";
+import type { Deployment, RequestUsage, Revision, UsageResponse } from "../../api/types";
+import { total } from "./outcomes";
 
 type UsageTotals = Omit<RequestUsage, "project" | "key" | "deployment" | "adapter">;
 
@@ -15,6 +16,11 @@ export function usageStart(nowMs: number): number {
 export function usageOf(usage: UsageResponse | undefined, { project, name }: Deployment): UsageTotals | undefined {
   const items = usage?.requests?.items.filter((it) => it.project === project && it.deployment === name);
   if (!items) return undefined;
-  const sum = (field: keyof UsageTotals) => items.reduce((total, it) => total + it[field], 0);
+  const sum = (field: keyof UsageTotals) => items.reduce((all, it) => all + it[field], 0);
   return { requests: sum("requests"), prompt_tokens: sum("prompt_tokens"), completion_tokens: sum("completion_tokens"), uncounted_answers: sum("uncounted_answers") };
+}
+
+/** Returns false while the report lacks the first requests, which the revision's counters show sooner. */
+export function includesTraffic(usage: Pick<UsageTotals, "requests">, { outcomes }: Pick<Revision, "outcomes">): boolean {
+  return usage.requests > 0 || total(outcomes) === 0;
 }

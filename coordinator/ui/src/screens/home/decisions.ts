@@ -58,7 +58,8 @@ export function awaitsOwnDecision({ awaits_person, waiting_for, trigger }: Run):
 
 /** Returns the mark of a run by hand whose code is not that of a release ref; empty for other runs. */
 export function experimentLabel({ experiment, no_promote }: Run): string {
-  return experiment && (no_promote ? "experiment" : "experiment that releases");
+  if (!experiment) return no_promote ? "does not release" : "";
+  return no_promote ? "experiment" : "experiment that releases";
 }
 
 /** Returns each pull request's newest run of each pipeline, if it changes a gate. `runs` are newest first. */

@@ -46,6 +46,7 @@ test("the worst deployment comes first and is named", () => {
 test("an experiment is marked, and so is one that releases", () => {
   const runs = [{ experiment: "" }, { experiment: "branch idea", no_promote: "an experiment" }, { experiment: "branch idea", no_promote: "" }];
   assert.deepEqual(runs.map((fields) => experimentLabel(run("x-1", fields))), ["", "experiment", "experiment that releases"]);
+  assert.equal(experimentLabel(run("x-2", { experiment: "", no_promote: "it repeats x-1" })), "does not release");
 });
 
 test("the summary counts each state", () => {

@@ -5,14 +5,14 @@ import { Card, EmptyState, Segmented, StateIcon, Stats, toneOf, useNow } from ".
 import { formatDuration, formatTime, plural } from "../../format";
 import { links, setParams, useParam } from "../../router";
 import { usePagedRows } from "./Pager";
-import { attemptNumber, isFinal, nodesOf, taskName, taskState } from "./tasks";
-import { axisTicks, buildTimeline, totalMs, type TimelineRow, type TimelineSegment } from "./timeline";
+import { attemptNumber, isFinal, nodesOf, runTimes, taskName, taskState } from "./tasks";
+import { axisTicks, buildTimeline, retryPause, totalMs, type TimelineRow, type TimelineSegment } from "./timeline";
 
 export function TimelineTab({ run }: { run: Run }) {
   const [stageName] = useParam("stage");
   const [since, setSince] = useParam("since", "start");
   const nowMs = useNow(isFinal(run) ? 0 : 1000);
-  const wasRetried = run.stages.some(({ tasks }) => tasks.some(({ attempts }) => attempts.some(({ ended_ms }) => ended_ms > 0 && ended_ms < run.started_ms)));
+  const wasRetried = retryPause(run) !== undefined;
   const fromMs = wasRetried && since === "retry" ? run.started_ms : run.created_ms;
   const all = buildTimeline(run, nowMs, fromMs).filter(({ stage }) => !stageName || stage.name === stageName);
   const { rows, pager } = usePagedRows(all);
@@ -36,7 +36,9 @@ export function TimelineTab({ run }: { run: Run }) {
     <div class="stack">
       <Stats
         items={[
-          ["Elapsed", formatDuration(spanMs), `since ${formatTime(fromMs)}`],
+          wasRetried && since !== "retry"
+            ? ["Elapsed", formatDuration((run.ended_ms || nowMs) - runTimes(run).startedMs), "without the pause before a retry"]
+            : ["Elapsed", formatDuration(spanMs), `since ${formatTime(fromMs)}`],
           ["Waiting", total(segments, "waiting"), "for a node or a retry, all tasks"],
           ["Preparing", total(segments, "preparing"), "environments and inputs, all tasks"],
           ["Running", total(attempted, "running"), "all tasks"],

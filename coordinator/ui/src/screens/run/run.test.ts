@@ -83,6 +83,13 @@ test("the timeline shows each attempt's wait from when its task was ready", () =
   assert.deepEqual(bars(620).slice(0, 2), [[], ["preparing 620-650", "running 650-900"]]);
 });
 
+test("the pause before a manual retry is no wait", () => {
+  const attempts = [attempt("a.1", [100, 100, 200], "failure"), attempt("a.2", [5010, 5010, 5100], "succeeded")];
+  const shown = { ...run("succeeded", [stage("a", "succeeded", [task("a", "succeeded", { attempts, ended_ms: 5100 })])]), started_ms: 5000 };
+  const waits = buildTimeline(shown, 6000).flatMap((row) => row.segments).filter(({ phase }) => phase === "waiting");
+  assert.deepEqual(waits.map(({ startMs, endMs }) => [startMs, endMs]), [[5000, 5010]]);
+});
+
 test("an axis has a few round ticks at any scale", () => {
   assert.deepEqual(axisTicks(70_000), [0, 10_000, 20_000, 30_000, 40_000, 50_000, 60_000]);
   for (const span of [1, 1e3, 1e6, 1e9, 1e12]) assert.ok(axisTicks(span).length >= 1 && axisTicks(span).length <= 8);

@@ -21,14 +21,27 @@ export interface TimelineRow {
 /** Returns a row for each task, without what happened before `fromMs`. */
 export function buildTimeline(run: Run, nowMs: number, fromMs = run.created_ms): TimelineRow[] {
   const endTimes = new Map(run.stages.map((stage) => [stage, isFinal(stage) ? stageTimes(stage).endedMs : nowMs]));
+  const pause = retryPause(run);
   return run.stages.flatMap((stage) => {
     const readyMs = parentStages(run, stage).reduce((last, parent) => Math.max(last, endTimes.get(parent) ?? 0), run.created_ms);
     return stage.tasks.map((task) => {
-      const segments = taskSegments(stage, task, readyMs, nowMs).map((segment) => ({ ...segment, startMs: Math.max(segment.startMs, fromMs) }));
+      const segments = taskSegments(stage, task, readyMs, nowMs).flatMap((segment) => withoutPause(segment, pause)).map((segment) => ({ ...segment, startMs: Math.max(segment.startMs, fromMs) }));
       const isVisible = ({ phase, startMs, endMs }: TimelineSegment) => endMs > startMs || (endMs === startMs && phase === "running");
       return { stage, task, segments: segments.filter(isVisible) };
     });
   });
+}
+
+/** Returns the period between the run's last failure and its retry, if it was retried. */
+export function retryPause({ stages, started_ms }: Run): [startMs: number, endMs: number] | undefined {
+  const ends = stages.flatMap(({ tasks }) => tasks.flatMap(({ attempts }) => attempts.map(({ ended_ms }) => ended_ms)));
+  const startMs = ends.reduce((last, endMs) => (endMs < started_ms ? Math.max(last, endMs) : last), 0);
+  return startMs > 0 ? [startMs, started_ms] : undefined;
+}
+
+function withoutPause(segment: TimelineSegment, pause: [number, number] | undefined): TimelineSegment[] {
+  if (!pause || segment.phase !== "waiting") return [segment];
+  return [{ ...segment, endMs: Math.min(segment.endMs, pause[0]) }, { ...segment, startMs: Math.max(segment.startMs, pause[1]) }];
 }
 
 function taskSegments(stage: Stage, task: Task, readyMs: number, nowMs: number): TimelineSegment[] {
