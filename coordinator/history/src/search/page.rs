@@ -256,9 +256,7 @@ impl NameCounts {
         };
 
         let (verb, hint) = match field {
-            RunField::Metric(_) => {
-                ("logged ", " (gates' scores cannot be searched; `runyard gate show RUN` has them)")
-            }
+            RunField::Metric(_) => ("logged ", " (gates' scores are in `runyard gate show RUN`)"),
             _ => ("", ""),
         };
 

@@ -74,11 +74,7 @@ impl<'a> Standing<'a> {
 }
 
 /// Returns the recorded status of `version`, unless a rollback has skipped it since it served.
-pub(in crate::api) fn status(
-    state: &State,
-    model: &Model,
-    version: &ModelVersion,
-) -> VersionStatus {
+pub(crate) fn status(state: &State, model: &Model, version: &ModelVersion) -> VersionStatus {
     if version.status != VersionStatus::Served {
         return version.status;
     }
@@ -86,11 +82,8 @@ pub(in crate::api) fn status(
         .filter(|it| it.version == Some(version.number))
         .map(|it| (state.release_status(it, None).state, it));
     let label = Standing::from_releases(version.status, releases.collect()).label;
-    if label == ReleaseState::RolledBack.as_str() {
-        VersionStatus::RolledBack
-    } else {
-        version.status
-    }
+    let is_rolled_back = label == ReleaseState::RolledBack.as_str();
+    if is_rolled_back { VersionStatus::RolledBack } else { version.status }
 }
 
 /// Fills in the standing and the scores of `versions`, which are of `model`.

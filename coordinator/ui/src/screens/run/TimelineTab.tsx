@@ -36,8 +36,7 @@ export function TimelineTab({ run }: { run: Run }) {
     <div class="stack">
       <Stats
         items={[
-          wasRetried && since !== "retry"
-            ? ["Elapsed", formatDuration((run.ended_ms || nowMs) - runTimes(run).startedMs), "without the pause before a retry"]
+          wasRetried && since !== "retry" ? ["Elapsed", formatDuration((run.ended_ms || nowMs) - runTimes(run).startedMs), "without the pause before a retry"]
             : ["Elapsed", formatDuration(spanMs), `since ${formatTime(fromMs)}`],
           ["Waiting", total(segments, "waiting"), "for a node or a retry, all tasks"],
           ["Preparing", total(segments, "preparing"), "environments and inputs, all tasks"],
