@@ -259,6 +259,7 @@ pub(crate) const V8: u32 = 8;
 /// * A range of replicas can have `scale-down-after: never`. They may preempt tasks of their class that have saved a checkpoint.
 /// * A revision has its declared `adapters`, and its server's `served-name`.
 /// * A token can be a pool's, and its revocation revokes the pool's join tokens. A pool's node that has announced its shutdown is gone.
+/// * A promoted version records the data of its gate's holdouts.
 pub(crate) const V9: u32 = 9;
 
 /// The state version to which a leader raises an older state before it serves or runs controllers.

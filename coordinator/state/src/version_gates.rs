@@ -661,6 +661,11 @@ impl State {
         self.version >= V9
     }
 
+    /// Returns whether a promoted version records the data of its gate's holdouts.
+    pub(crate) fn version_records_holdout_data(&self) -> bool {
+        self.version >= V9
+    }
+
     /// Returns whether a task's result can have `reads`.
     pub fn version_records_reads(&self) -> bool {
         self.version >= V9

@@ -36,7 +36,7 @@ impl State {
     }
 
     /// Adds the data of the gate's evaluation to the version that it has `promoted`, and to the
-    /// versions under test, whatever its verdict.
+    /// versions under test, whatever its verdict. A promoted version gets its holdouts' data too.
     pub(super) fn record_judged_data(
         &mut self,
         run: &Run,
@@ -47,6 +47,20 @@ impl State {
             return;
         }
         let Some(Evaluation { models, data }) = self.evaluation_of(run, gate, None) else { return };
+
+        // A candidate has no version yet at its holdouts. They come first, because the last test
+        // data is the reference for drift.
+        if promoted.is_some()
+            && self.version_records_holdout_data()
+            && let Some(stage) = self.tasks.get(gate).and_then(|task| run.definition_of(task))
+        {
+            for (holdout, _) in run.pipeline.holdouts_of(stage) {
+                let judged = self.result_task(run, &holdout.name).filter(|it| it.gate.is_some());
+                if let Some(key) = judged.map(|task| task.key.clone()) {
+                    self.record_judged_data(run, &key, promoted.clone());
+                }
+            }
+        }
 
         for judged in models.into_iter().chain(promoted) {
             let Ancestor::Model { name, version: number } = judged else { continue };
@@ -83,9 +97,14 @@ impl State {
         gate: &TaskKey,
         test: Option<&TestDefinition>,
     ) -> Option<Evaluation> {
+        let own = run.pipeline.stage(self.tasks.get(gate)?.stage.as_ref()?.as_str())?;
         let StageKind::Gate(gate) = self.stage_kind_of(gate)? else { return None };
         let stage = run.pipeline.stage(gate.results.as_str())?;
-        let promoted_stage = gate.promote.as_ref().map(|promote| &promote.stage);
+        let promoting = match &run.pipeline.promoting_gate(own).kind {
+            StageKind::Gate(promoting) if self.version_records_holdout_data() => promoting,
+            _ => gate,
+        };
+        let promoted_stage = promoting.promote.as_ref().map(|promote| &promote.stage);
         // Without `evaluates:`, the model under test is the output that the gate promotes.
         let (models, others): (Vec<_>, Vec<_>) = stage.inputs.iter().partition(|(name, input)| {
             stage.evaluates.contains(*name)
