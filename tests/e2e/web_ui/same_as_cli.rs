@@ -200,6 +200,7 @@ fn compare_model_and_test_data(ui: &mut WebUi, cluster: &Cluster) {
     let releases = json_of(cluster, "releases churn");
     let (champion, withdrawn) = (&model["versions"][0], &model["versions"][1]);
     assert_eq!([&champion["standing"], &withdrawn["standing"]], ["live", "rolled_back"]);
+    assert_eq!(releases["items"][0]["state"], withdrawn["standing"]);
     assert_eq!(scores(&releases["items"][2]), ["60.00%", "50.00%"], "the champion's first release");
     assert_eq!(scores(champion), ["65.00%", "55.00%"], "its release with the other server");
     assert!(text(&model["findings"][0]["remedy"]).starts_with("runyard rollback eu"), "{model}");
@@ -221,14 +222,16 @@ fn compare_model_and_test_data(ui: &mut WebUi, cluster: &Cluster) {
     shows(ui, ".page-title .state", &[label(&why["standing"])]);
     shows_findings(ui, ".page", &json_of(cluster, "models get churn@1"));
 
-    ui.go("/datasets/churn-test?version=1");
-    let lineage = json_of(cluster, "lineage dataset://churn-test@1");
-    let mut judged = each(&lineage["judged"], |it| text(&it["id"]).replace("model://", ""));
-    judged.reverse();
-    shows(ui, ".lineage-judged a", &judged);
-    let readers = each(&lineage["read_by"], |it| text(&it["run"]));
-    shows(ui, ".lineage-read-by a", &readers);
-    assert_eq!((judged.len(), readers.len()), (2, 3), "{lineage}");
+    for name in ["churn-test", "churn-holdout"] {
+        ui.go(&format!("/datasets/{name}?version=1"));
+        let lineage = json_of(cluster, &format!("lineage dataset://{name}@1"));
+        let mut judged = each(&lineage["judged"], |it| text(&it["id"]).replace("model://", ""));
+        judged.reverse();
+        shows(ui, ".lineage-judged a", &judged);
+        let readers = each(&lineage["read_by"], |it| text(&it["run"]));
+        shows(ui, ".lineage-read-by a", &readers);
+        assert_eq!((judged.len(), readers.len()), (2, 3), "{lineage}");
+    }
 }
 
 #[track_caller]

@@ -60,6 +60,8 @@ pub(super) fn list(
         if only_deployment.is_none()
             && let Some(detail) = describe_partial_rollback(state, release, &status)
         {
+            // A rollback anywhere withdraws the release, as it does the version.
+            status.state = ReleaseState::RolledBack;
             status.detail = detail;
         }
         let decisions = describe_decisions(state, release, status.state);
