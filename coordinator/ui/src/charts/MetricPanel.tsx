@@ -2,13 +2,12 @@
 
 import { useMemo } from "preact/hooks";
 import { Icon } from "../components/Icon";
-import { useShortList } from "../components/ShortList";
 import { formatBytes, formatNumber, formatPercent } from "../format";
 import { setParams } from "../router";
 import { seriesColor } from "../theme";
 import type { Range } from "./axes";
 import { LineChart } from "./LineChart";
-import { curvePoints, legendLabel, outliersFirst, type Panel, type XAxis } from "./panels";
+import { curvePoints, legendLabel, type Panel, type XAxis } from "./panels";
 
 /** Among several curves, the labels of more markers would cover each other. */
 const RESUME_MARKERS_MAX = 2;
@@ -75,22 +74,19 @@ export function MetricPanel({ panel, settings, height }: { panel: Panel; setting
   );
 }
 
-/** Compares a metric that several tasks or runs report once. */
+/** Compares a metric that several tasks or runs report once. The coordinator limits and orders the tasks. */
 export function BarPanel({ panel, highlight }: { panel: Panel; highlight: string | undefined }) {
   const bars = panel.curves.map((one) => ({ ...one, value: one.curve.last?.value ?? NaN }));
   const finite = bars.map(({ value }) => value).filter(Number.isFinite);
   const [low, high] = [Math.min(0, ...finite), Math.max(0, ...finite)];
-  const rank = outliersFirst(finite);
-  const { shown, more } = useShortList(bars, ({ value }) => rank(value));
   const percent = (length: number) => `${Number.isFinite(length) ? (100 * length) / (high - low || 1) : 0}%`;
   return (
     <section class="card panel">
       <div class="panel-head">
         <h3 class="truncate" title={panel.name}>{panel.name}</h3>
-        {more && <span class="muted small nowrap">farthest from the median first</span>}
       </div>
       <div class="bars">
-        {shown.map(({ label, value, colorIndex, target }, index) => (
+        {bars.map(({ label, value, colorIndex, target }, index) => (
           <div key={index} class={highlight === undefined || highlight === target ? undefined : "dimmed"}>
             <span class="truncate muted" title={label}>{label}</span>
             <span class="bar-track">
@@ -100,7 +96,6 @@ export function BarPanel({ panel, highlight }: { panel: Panel; highlight: string
           </div>
         ))}
       </div>
-      {more}
     </section>
   );
 }

@@ -1,9 +1,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { sortRows } from "../components/sorting";
 import { formatXTick, linearTicks, logTicks, nearestIndex, padRange, xTicks } from "./axes";
 import { fitYRange, traceBand, traceSeries, type ChartSeries, type PlotFrame } from "./geometry";
-import { curvePoints, gpuPanels, metricPanels, outliersFirst, parseRange, smooth } from "./panels";
+import { curvePoints, gpuPanels, metricPanels, parseRange, smooth } from "./panels";
 import { testCurve, testRun } from "./testing";
 
 test("ticks are round, and whole on an integer axis", () => {
@@ -84,9 +83,4 @@ test("a band widens the y axis, breaks at a gap, and reaches the edge where it i
 test("folds of one task have their own labels and colours", () => {
   const [panel] = metricPanels([testRun("run-1", ["a", "b"].map((source) => testCurve("loss", [1, 2], { source })))]);
   assert.deepEqual(panel!.curves.map(({ label, colorIndex }) => [label, colorIndex]), [["train a", 0], ["train b", 1]]);
-});
-
-test("a long list of bars starts with broken values, and then with outliers on both sides", () => {
-  const values = [10, 11, 9, NaN, 2, 10, 100, Infinity];
-  assert.deepEqual(sortRows(values, outliersFirst(values.filter(Number.isFinite))), [NaN, Infinity, 100, 2, 11, 9, 10, 10]);
 });

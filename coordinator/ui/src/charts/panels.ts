@@ -139,9 +139,3 @@ export function parseRange(text: string): Range | undefined {
   const [, from, to] = /^(-?\d{1,15})\.\.(-?\d{1,15})$/.exec(text) ?? [];
   return Number(from) < Number(to) ? [Number(from), Number(to)] : undefined;
 }
-
-/** Returns a rank for values: lowest for one that is not finite, then by falling distance from the median of `finite`. */
-export function outliersFirst(finite: number[]): (value: number) => number {
-  const median = [...finite].sort((a, b) => a - b)[finite.length >> 1] ?? 0;
-  return (value) => (Number.isFinite(value) ? -Math.abs(value - median) : -Infinity);
-}

@@ -3,6 +3,7 @@
 //! A curve's *sample* is its downsampled points. A task's *reported values* are the last values of
 //! its metrics that its agent sent.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_history::curves::{AttemptSelection, CurveSample, TaskCurves, metric_name};
@@ -71,6 +72,14 @@ pub(super) fn compared_tasks(
                 tasks.len() - query.tasks_per_stage_max,
                 first_omitted.task.key.parent
             ));
+            let values = tasks.iter().map(|it| last_metric_values(&target.ctx.soft_state, it.task));
+            let distances = distances_from_median(&Vec::from_iter(values));
+            let mut ranked = Vec::from_iter(tasks.into_iter().zip(distances));
+            let has_failed =
+                |it: &NamedTask<'_>| matches!(it.task.state, TaskState::Failed | TaskState::Error);
+            ranked
+                .sort_by(|a, b| has_failed(&b.0).cmp(&has_failed(&a.0)).then(b.1.total_cmp(&a.1)));
+            tasks = ranked.into_iter().map(|(task, _)| task).collect();
         }
         included_tasks.extend(tasks.into_iter().take(query.tasks_per_stage_max));
     }
@@ -94,6 +103,27 @@ pub(super) fn compared_tasks(
     let ComparedRunBuilder { omitted_curves, summary, mut compared, .. } = builder;
     compared.notes.extend(query.omitted_curves_note(&summary.target, omitted_curves)?);
     Ok(ComparedRun { summary: Some(summary), ..compared })
+}
+
+/// Returns how far each task is from the median in its most unusual metric, as a share of that
+/// metric's range. A value that is not finite is the farthest.
+fn distances_from_median(tasks: &[Cow<'_, BTreeMap<String, f64>>]) -> Vec<f64> {
+    let mut by_metric: BTreeMap<&String, Vec<f64>> = BTreeMap::new();
+    for (name, value) in tasks.iter().flat_map(|it| it.iter()).filter(|it| it.1.is_finite()) {
+        by_metric.entry(name).or_default().push(*value);
+    }
+    by_metric.values_mut().for_each(|values| values.sort_by(f64::total_cmp));
+
+    let distance = |name: &String, value: f64| {
+        let sorted = by_metric.get(name).filter(|_| value.is_finite())?;
+        let range = (sorted.last()? - sorted.first()?).max(f64::MIN_POSITIVE);
+        Some((value - sorted.get(sorted.len() / 2)?).abs() / range)
+    };
+    let distances = tasks.iter().map(|values| {
+        let each = values.iter().map(|(name, it)| distance(name, *it).unwrap_or(f64::INFINITY));
+        each.fold(0.0, f64::max)
+    });
+    distances.collect()
 }
 
 fn may_have_curves(task: &Task) -> bool {
@@ -271,5 +301,20 @@ impl ComparedRunBuilder<'_> {
         let fits = curves < self.query.curves_max;
         self.omitted_curves += usize::from(!fits);
         fits
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn task_is_as_far_from_the_median_as_its_most_unusual_metric() {
+        let values = [(1.0, 500.0), (1.0, 900.0), (0.5, 500.0), (f64::NAN, 500.0), (1.0, 100.0)];
+        let tasks = values.map(|(score, rows)| {
+            let metrics = [("score", score), ("rows", rows), ("constant", 7.0)];
+            Cow::Owned(BTreeMap::from(metrics.map(|(name, value)| (name.to_owned(), value))))
+        });
+        assert_eq!(distances_from_median(&tasks), [0.0, 0.5, 1.0, f64::INFINITY, 0.5]);
     }
 }
