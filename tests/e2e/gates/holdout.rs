@@ -88,7 +88,10 @@ fn only_releases_take_the_holdout_and_its_reports_name_no_example() {
     let report = cli(&project, "gate show churn-5/holdout -o json").json();
     let record = report["record_json"].as_str().expect("a record");
     assert!(record.contains("as_released") && !record.contains("churn-1/eval"), "{record}");
-    assert_eq!(report["approval_effect"], "Nothing is promoted yet: the gate `gate` decides next.");
+    assert_eq!(
+        report["approval_effect"],
+        "Nothing is promoted yet: the stage `gate` decides next."
+    );
 
     let releases = cli(&project, "releases churn -o csv").exits(0).stdout;
     for scores in ["accuracy 0.6, holdout/accuracy 0.5", "accuracy 0.7, holdout/accuracy 0.55"] {

@@ -1,7 +1,10 @@
 import { formatTime } from "../format";
 
 function localizeTimes(text: string): string {
-  return text.replace(/\d{4}-\d\d-\d\dT\d\d:\d\d:[\d.]+Z/g, (time) => (Date.parse(time) ? formatTime(Date.parse(time)) : time));
+  return text.replace(/\d{4}-\d\d-\d\d[T ]\d\d:\d\d(:[\d.]+)?Z/g, (time) => {
+    const ms = Date.parse(time.replace(" ", "T"));
+    return ms ? formatTime(ms) : time;
+  });
 }
 
 /** Shows a message of the coordinator, with its line breaks, what is in backticks as code, and its times in the local time zone. */

@@ -202,7 +202,7 @@ fn describe_approval(run: &Run, task: &Task) -> Option<String> {
 
     let deciding = &run.pipeline.promoting_gate(stage).name;
     if *deciding != stage.name {
-        return Some(format!("Nothing is promoted yet: the gate `{deciding}` decides next."));
+        return Some(format!("Nothing is promoted yet: the stage `{deciding}` decides next."));
     }
     let promotion = if gate.promote.is_some() { "makes its promotion" } else { "promotes nothing" };
     Some(format!("The gate {promotion}, and the stages after it run, including any deployment."))

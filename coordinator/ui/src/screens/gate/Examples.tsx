@@ -5,7 +5,7 @@ import { getJson, useQuery, type GateView } from "../../api";
 import { Card, CliCommand, DataTable, EmptyState, ErrorBox, Loading, Message, Notice, Segmented, type Column } from "../../components";
 import { formatCount, plural } from "../../format";
 import { setParams, useParam } from "../../router";
-import { cellsOf, differsIn, exampleColumns, fileColumns, recordedDiff, type ChangedExample, type GateDiff } from "./changes";
+import { cellsOf, differsIn, distinctFileColumns, exampleColumns, fileColumns, recordedDiff, type ChangedExample, type GateDiff } from "./changes";
 import { ExampleMedia } from "./ExampleMedia";
 import { formatDifference, formatScores, formatValue } from "./figures";
 import { byAnchor, checksByImportance, isAnchorTheChampion, withAnchorOf, type ChangeCounts, type DecisionRecord, type SliceChange } from "./record";
@@ -103,8 +103,9 @@ function ExampleTable({ diff, baseline, isOfSet }: { diff: GateDiff; baseline: s
   const total = change === "better" ? diff.counts.better : diff.counts.worse;
   const scores = (it: ChangedExample) => formatScores(it.baseline.score, it.candidate.score);
   const files = fileColumns(examples);
-  const media = files.filter((it) => it.missing === undefined);
-  const texts = exampleColumns(examples, diff.score).filter((name) => !media.some((it) => it.name === name));
+  const shownFiles = files.filter((it) => it.missing === undefined);
+  const media = distinctFileColumns(examples, shownFiles);
+  const texts = exampleColumns(examples, diff.score).filter((name) => !shownFiles.some((it) => it.name === name));
   const textColumn = (name: string): Column<ChangedExample> => ({
     key: `column ${name}`,
     title: <div class="example-text">{name}</div>,

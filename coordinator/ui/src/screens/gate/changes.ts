@@ -101,6 +101,12 @@ export interface FileColumn {
   missing: string | undefined;
 }
 
+/** Leaves out the columns that name the same files as an earlier one. */
+export function distinctFileColumns(examples: ChangedExample[], columns: FileColumn[]): FileColumn[] {
+  const keys = columns.map(({ name }) => JSON.stringify(examples.map((it) => filesOf(it, name).map((file) => [file?.source, file?.path]))));
+  return columns.filter((_, at) => keys.indexOf(keys[at] ?? "") === at);
+}
+
 /** Lists the columns that name files, the shared ones first. */
 export function fileColumns(examples: ChangedExample[]): FileColumn[] {
   const names = new Set(examples.flatMap((it) => Object.keys({ ...it.baseline.files, ...it.candidate.files })));

@@ -4,7 +4,7 @@ import { test } from "node:test";
 import { aliasMoves } from "../models/aliasMoves";
 import type { Event, GateView } from "../../api/types";
 import { intervalAxis } from "./axis";
-import { exampleColumns, fileColumns, recordedDiff } from "./changes";
+import { distinctFileColumns, exampleColumns, fileColumns, recordedDiff } from "./changes";
 import { evidence, formatInterval, formatScores, methods, seedFigures } from "./figures";
 import { gateWarnings } from "./notes";
 import { describeOutcome } from "./outcome";
@@ -162,4 +162,11 @@ test("a column that only repeats the example's file name is left out", () => {
   for (const id of ["7", "cats/7.png"]) {
     assert.deepEqual(exampleColumns([{ id, change: "worse", baseline: side("cat"), candidate: side("dog") }], "correct"), ["label", "guess"]);
   }
+});
+
+test("a file that two columns name is shown once", () => {
+  const file = { path: "a.png", source: "1" };
+  const side = { score: 1, columns: {}, files: { id: file, image: file, mask: { path: "b.png", source: "2" } } };
+  const examples = [{ id: "a.png", change: "worse" as const, baseline: side, candidate: side }];
+  assert.deepEqual(distinctFileColumns(examples, fileColumns(examples)).map((it) => it.name), ["id", "mask"]);
 });
