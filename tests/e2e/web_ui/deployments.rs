@@ -159,6 +159,8 @@ fn rollback_under_way_is_undone_only_on_request() {
     let second = cluster.cli(&folder, &["rollback", "served"]);
     assert!(second.stderr.contains("already being rolled back from revision 2"), "{second}");
     ui.wait_for_texts(&column("state"), &["starting", "serving", "retired"]);
+    let shown = cluster.cli(&folder, &["deploy", "get", "served", "-o", "json"]).json();
+    assert_eq!(shown["revisions"][2]["run"], "served-1", "a restart keeps its release's run");
 
     let command = ui.perform("Undo rollback", Some("mistake"));
     assert_eq!(command, "runyard rollback served --to 2 --reason=mistake");

@@ -67,8 +67,24 @@ fn pages_say_what_the_cli_says_after_a_rollback_in_one_region() {
     compare_runs(&mut ui, &cluster);
     compare_deployments(&mut ui, &cluster);
     compare_model_and_test_data(&mut ui, &cluster);
+    staging_replica_waits_for_the_gpu(&mut ui, &cluster);
     ui.assert_harmless();
     cli(&cluster, cluster.root(), "cancel busy-1");
+}
+
+fn staging_replica_waits_for_the_gpu(ui: &mut WebUi, cluster: &Cluster) {
+    let code = cluster.folder("trial");
+    let pipeline = "version: 3\nname: trial\nstages:\n  serve: { resources: { gpu: 1, cpu: 0.1 }, \
+        deploy: { name: trial, tier: staging, model: nap@1, run: exec sleep 600 } }\n";
+    write_files(&code, &[("runyard.yaml", pipeline)]);
+    cli(cluster, &code, "run --detach");
+
+    ui.go("/deployments");
+    ui.wait_for_element("a[href='#/deployments/trial']");
+    ui.go("/deployments/trial");
+    ui.wait_for_texts(".page-title .chip", &["staging"]);
+    ui.wait_for_element(".notice:has(.queued-replica) a[href='#/runs/busy-1']");
+    cli(cluster, &code, "cancel trial-1");
 }
 
 fn make_history(cluster: &Cluster) {

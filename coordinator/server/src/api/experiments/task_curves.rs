@@ -74,12 +74,7 @@ pub(super) fn compared_tasks(
             ));
             let values = tasks.iter().map(|it| last_metric_values(&target.ctx.soft_state, it.task));
             let distances = distances_from_median(&Vec::from_iter(values));
-            let mut ranked = Vec::from_iter(tasks.into_iter().zip(distances));
-            let has_failed =
-                |it: &NamedTask<'_>| matches!(it.task.state, TaskState::Failed | TaskState::Error);
-            ranked
-                .sort_by(|a, b| has_failed(&b.0).cmp(&has_failed(&a.0)).then(b.1.total_cmp(&a.1)));
-            tasks = ranked.into_iter().map(|(task, _)| task).collect();
+            tasks = failed_then_farthest(tasks, distances, |it| it.task.state);
         }
         included_tasks.extend(tasks.into_iter().take(query.tasks_per_stage_max));
     }
@@ -103,6 +98,18 @@ pub(super) fn compared_tasks(
     let ComparedRunBuilder { omitted_curves, summary, mut compared, .. } = builder;
     compared.notes.extend(query.omitted_curves_note(&summary.target, omitted_curves)?);
     Ok(ComparedRun { summary: Some(summary), ..compared })
+}
+
+/// Orders `tasks`: the failed ones first, and then by falling distance.
+fn failed_then_farthest<T>(
+    tasks: Vec<T>,
+    distances: Vec<f64>,
+    state: impl Fn(&T) -> TaskState,
+) -> Vec<T> {
+    let has_failed = |it: &T| matches!(state(it), TaskState::Failed | TaskState::Error);
+    let mut ranked = Vec::from_iter(tasks.into_iter().zip(distances));
+    ranked.sort_by(|a, b| has_failed(&b.0).cmp(&has_failed(&a.0)).then(b.1.total_cmp(&a.1)));
+    ranked.into_iter().map(|(task, _)| task).collect()
 }
 
 /// Returns how far each task is from the median in its most unusual metric, as a share of that
@@ -307,6 +314,15 @@ impl ComparedRunBuilder<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn failed_tasks_come_before_outliers() {
+        let states =
+            [TaskState::Succeeded, TaskState::Succeeded, TaskState::Failed, TaskState::Error];
+        let distances = vec![0.1, f64::INFINITY, 0.0, 0.5];
+        let order = failed_then_farthest(vec![0_usize, 1, 2, 3], distances, |at| states[*at]);
+        assert_eq!(order, [3, 2, 1, 0]);
+    }
 
     #[test]
     fn task_is_as_far_from_the_median_as_its_most_unusual_metric() {

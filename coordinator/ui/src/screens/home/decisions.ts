@@ -56,7 +56,7 @@ export function awaitsOwnDecision({ awaits_person, waiting_for, trigger }: Run):
   return awaits_person && (!waiting_for || Boolean(trigger?.awaits_approval));
 }
 
-/** Returns the mark of a run by hand whose code is not that of a release ref; empty for other runs. */
+/** Returns the mark of an experiment, or of another run that may not release; empty for the rest. */
 export function experimentLabel({ experiment, no_promote }: Run): string {
   if (!experiment) return no_promote ? "does not release" : "";
   return no_promote ? "experiment" : "experiment that releases";
