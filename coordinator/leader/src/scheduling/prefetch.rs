@@ -6,10 +6,10 @@
 //! place the next. For long tasks that is negligible and late placement is better. So only stages
 //! whose recent tasks were short are prefetched, and only behind attempts that have just started.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use runyard_state::entity::{Attempt, Node, ResolvedInput, ResolvedSource, StageProgress, Task};
+use runyard_state::entity::{Attempt, Node, ResolvedInput, ResolvedSource, Task};
 use runyard_state::{Command, PREFETCH_CHAIN_MAX, Placement, State, StopAttempt, WorkerPlacement};
 use runyard_types::{
     AttemptKey, Cause, DurationMs, NodeName, Parent, ProjectName, Resources, TaskKey,
@@ -21,11 +21,11 @@ const SHORT_TASK_MS: u64 = 1_000;
 /// Prefetched attempts are requeued once the attempt they wait for has held its allocation this
 /// long.
 pub(super) const PREFETCH_TIMEOUT: Duration = Duration::from_secs(3);
-/// The least number of tasks that wait for one allocation when its chain is full.
-const CHAIN_DEPTH_MIN: usize = 4;
-/// The work in a full chain of shorter tasks. The more tasks it has, the more of them one log entry
-/// finishes and places, but another stage may have to wait this long for the allocation.
-const CHAIN_WORK_MS: u64 = 800;
+/// Number of tasks that wait for one allocation when its chain is full.
+const CHAIN_DEPTH: usize = 4;
+/// Tasks shorter than this finish before the next log entry. Their chains are longer, so that one
+/// entry finishes and places many of them.
+const TINY_TASK_MS: u64 = 100;
 
 /// The tails of a stage's chains: the number of waiting attempts, the node, and the last attempt.
 type ChainTails = BTreeSet<(usize, NodeName, AttemptKey)>;
@@ -120,19 +120,20 @@ fn refill_limit(full_depth: usize) -> usize {
 
 /// Returns how many tasks like `task` may wait for one allocation.
 fn chain_depth(state: &State, task: &Task) -> usize {
-    stage_progress(state, task).map_or(CHAIN_DEPTH_MIN, |it| depth_for(&it.recent_durations_ms))
+    if recent_tasks_shorter_than(state, task, TINY_TASK_MS) {
+        PREFETCH_CHAIN_MAX
+    } else {
+        CHAIN_DEPTH
+    }
 }
 
-/// Uses the mean, because the first task in a batch of reports is recorded with the time of the others.
-fn depth_for(durations_ms: &VecDeque<u64>) -> usize {
-    let total_ms = durations_ms.iter().copied().fold(0, u64::saturating_add);
-    let depth = CHAIN_WORK_MS * durations_ms.len() as u64 / total_ms.max(1);
-    (depth as usize).clamp(CHAIN_DEPTH_MIN, PREFETCH_CHAIN_MAX)
-}
-
-fn stage_progress<'s>(state: &'s State, task: &Task) -> Option<&'s StageProgress> {
-    let Parent::Stage { run, stage } = &task.key.parent else { return None };
-    state.run(&task.key.project, run)?.stages.get(stage)
+/// Returns whether the recent tasks of the task's stage took less than `ms`.
+fn recent_tasks_shorter_than(state: &State, task: &Task, ms: u64) -> bool {
+    let Parent::Stage { run, stage } = &task.key.parent else { return false };
+    state
+        .run(&task.key.project, run)
+        .and_then(|run| run.stages.get(stage))
+        .is_some_and(|progress| progress.is_shorter_than(ms))
 }
 
 /// Returns whether a task is eligible to be prefetched behind another task of its stage.
@@ -147,7 +148,7 @@ fn may_prefetch(state: &State, task: &Task) -> bool {
     let is_queued = !state.replaceable_tasks.contains_key(&task.key);
 
     is_queued
-        && stage_progress(state, task).is_some_and(|it| it.is_shorter_than(SHORT_TASK_MS))
+        && recent_tasks_shorter_than(state, task, SHORT_TASK_MS)
         && task.nodes == 1
         && task.resources.gpu.count == 0
         && !needs_specific_node
@@ -254,23 +255,4 @@ fn is_ending(attempt: &Attempt) -> bool {
         || attempt.stop.is_some()
         || attempt.workers.len() != 1
         || attempt.workers.iter().any(|worker| worker.wedged.is_some())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn chain_depth_follows_the_mean_duration_however_reports_were_batched() {
-        for (durations_ms, depth) in [
-            (vec![], 4),
-            (vec![0], 16),
-            (vec![120, 0, 0, 0], 16),
-            (vec![80; 4], 10),
-            (vec![160, 0, 160, 0], 10),
-            (vec![900; 4], 4),
-        ] {
-            assert_eq!(depth_for(&VecDeque::from(durations_ms)), depth);
-        }
-    }
 }
