@@ -392,7 +392,7 @@ fn files_that_a_table_names_are_compared_wherever_they_and_the_table_are() {
             .replace("name: listed", "name: named")
             .replace(
                 r#"{ from: "dataset://DATASET@1", include: train/ }"#,
-                &format!("'{training}'"),
+                &format!("{{ from: '{training}', at: inputs/data }}"),
             )
             .replace(
                 r#"{ from: "dataset://DATASET@1", include: [metadata.csv, test/] }"#,
