@@ -127,7 +127,9 @@ fn deployment_shows_each_revisions_traffic_and_only_an_operator_rolls_it_back() 
     cluster.cli(&folder, &["unpin", "served"]).exits(0);
     cluster.cli(&folder, &["run", "--wait", "-p", "kind=three"]).exits(0);
     ui.wait_for_texts(&column("state"), &["serving", "rolled back", "warm"]);
-    ui.wait_until("document.querySelector('.row-action button').getBoundingClientRect().right < 800");
+    ui.wait_until(
+        "document.querySelector('.row-action button').getBoundingClientRect().right < 800",
+    );
     assert_eq!(ui.perform("Roll back to this", None), "runyard rollback served --to 1");
     wait_for_answer("one");
     let entries = ["vera refused served", "olga ok served", "olga ok served"];
