@@ -16,6 +16,8 @@ use runyard_types::{Digest, ProjectName};
 use crate::client::CoordinatorClient;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+/// Maximum size of an answer's part. An answer may name millions of files.
+const PART_BYTES_MAX: usize = runyard_proto::MESSAGE_BYTES_MAX / 4;
 
 /// Sends empty reports while the job runs, and then its answer. The job is downloaded into a temporary
 /// directory inside `scratch`.
@@ -27,7 +29,7 @@ pub(super) async fn handle(
 ) {
     let mut work = Box::pin(run(client, &request, user, scratch));
     let mut leader = AgentClient::new(client.channels.unary());
-    let mut report = SurveyReport { ticket: request.ticket.clone(), ..SurveyReport::default() };
+    let report = SurveyReport { ticket: request.ticket.clone(), ..SurveyReport::default() };
     let answer = loop {
         if let Ok(answer) = tokio::time::timeout(PROGRESS_INTERVAL, &mut work).await {
             break answer;
@@ -36,15 +38,29 @@ pub(super) async fn handle(
             return;
         }
     };
-    match answer {
-        Ok(answer) if answer.is_empty() => report.refused = "the job gave no answer".to_owned(),
-        Ok(answer) => report.gate_answer = answer.into(),
-        Err(error) => report.refused = error_chain(&error),
+    for report in final_reports(report, answer) {
+        if let Err(status) = leader.surveyed(report).await {
+            // The next leader repeats the request.
+            tracing::debug!(%status, "failed to report a gate's job");
+            return;
+        }
     }
-    if let Err(status) = leader.surveyed(report).await {
-        // The next leader repeats the request.
-        tracing::debug!(%status, "failed to report a gate's job");
-    }
+}
+
+/// Returns a refusal, or the parts of the answer. Each part has the size of the whole in `bytes`.
+fn final_reports(empty: SurveyReport, answer: io::Result<Vec<u8>>) -> Vec<SurveyReport> {
+    let refused = match answer {
+        Ok(answer) if answer.is_empty() => "the job gave no answer".to_owned(),
+        Ok(answer) => {
+            let report = SurveyReport { bytes: answer.len() as u64, ..empty };
+            let parts = answer.chunks(PART_BYTES_MAX).map(|part| part.to_vec().into());
+            return parts
+                .map(|gate_answer| SurveyReport { gate_answer, ..report.clone() })
+                .collect();
+        }
+        Err(error) => error_chain(&error),
+    };
+    vec![SurveyReport { refused, ..empty }]
 }
 
 /// Returns the child's output. Dropping the future kills the child.
@@ -77,4 +93,21 @@ async fn run(
     }
     drop(stdin);
     Ok(child.wait_with_output().await?.stdout)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn answer_beyond_one_message_is_sent_in_parts() {
+        let answer = b"paths".repeat(1 << 20);
+        let mut received: Vec<u8> = Vec::new();
+        for report in final_reports(SurveyReport::default(), Ok(answer.clone())) {
+            assert!(report.gate_answer.len() < runyard_proto::MESSAGE_BYTES_MAX);
+            assert_eq!(report.bytes, answer.len() as u64);
+            received.extend_from_slice(&report.gate_answer);
+        }
+        assert_eq!(received, answer);
+    }
 }

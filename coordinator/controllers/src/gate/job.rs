@@ -20,8 +20,8 @@ use serde::{Deserialize, Serialize};
 
 use super::wear::test_use;
 
-/// Maximum size of an encoded job, which is mostly file names.
-const JOB_BYTES_MAX: usize = 64 << 20;
+/// Maximum size of an encoded job, which is mostly file names. A search for a test lists millions.
+const JOB_BYTES_MAX: usize = 512 << 20;
 
 /// A gate's settings and the results to judge.
 #[derive(Debug, Serialize, Deserialize)]

@@ -305,7 +305,11 @@ impl Lister<'_> {
             if (wanted.any(|path| path.starts_with(&place)) || is_in_from(&placed("")))
                 && let Some(mut mount) = mount_of(inputs, evaluation, name.as_str())
             {
-                mount.examples = from.map(|_| (PathBuf::from(&place), examples.clone()));
+                let mut own = examples.clone();
+                if let Some(named) = &mut own.named {
+                    named.retain(|path| path.starts_with(&place));
+                }
+                mount.examples = from.map(|_| (PathBuf::from(&place), own));
                 mount.source = input.source.to_string();
                 mount.is_declared_test = is_declared && evaluation.test.is_some();
                 self.test_mounts.insert(input_note(evaluation, name.as_str()), mount);

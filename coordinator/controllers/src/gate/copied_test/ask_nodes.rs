@@ -141,10 +141,16 @@ async fn ask(
         };
         let sent = ctx.fingerprint_lookups.tickets.send_request(&ctx.soft_state, &node, request);
         let Some(mut ticket) = sent.await else { continue };
+        let mut answer: Vec<u8> = Vec::new();
         let report = loop {
             match tokio::time::timeout(SILENCE_MAX, ticket.responses.recv()).await {
                 Ok(Some(report)) if report.gate_answer.is_empty() && report.refused.is_empty() => {}
-                Ok(Some(report)) => break report,
+                Ok(Some(report)) => {
+                    answer.extend_from_slice(&report.gate_answer);
+                    if answer.len() as u64 >= report.bytes {
+                        break report;
+                    }
+                }
                 _ => {
                     return Err(Status::unavailable(format!(
                         "{node} stopped its search for a test"
@@ -153,8 +159,7 @@ async fn ask(
             }
         };
         // An older agent refuses the request, as a scan without a path.
-        let reason = match decode::<Result<SearchAnswer, String>>("an answer", &report.gate_answer)
-        {
+        let reason = match decode::<Result<SearchAnswer, String>>("an answer", &answer) {
             Ok(Ok(answer)) => return Ok(Some(answer)),
             Ok(Err(reason)) => reason,
             Err(error) => format!("{error}; {}", report.refused),

@@ -31,10 +31,6 @@ const FILES_MAX: usize = 5_000_000;
 const DEPTH_MAX: usize = 3;
 /// The note shows fewer.
 const UNLISTED_MAX: usize = 10;
-/// Each of a test's tables on a host stays open, and a process may commonly open 1,024 files.
-const HOST_TABLES_MAX: usize = 900;
-/// Limit on the names in a node's answer, which must fit in one message.
-const NAMED_BYTES_MAX: usize = runyard_proto::MESSAGE_BYTES_MAX * 3 / 4;
 /// Reading a table needs random access, so one from a stream is first copied: to memory, or else to disk.
 const SPOOL_MEMORY_BYTES: u64 = 128 << 20;
 const SPOOL_FOLDER: &str = "/var/tmp";
@@ -94,8 +90,9 @@ pub(in crate::gate) fn search(mut input: impl Read) -> Result<SearchAnswer, Stri
     let has_test_rows = !job.test_tables.is_empty() || !host_tables.is_empty();
     let mut search = Search { job: &job, files, rows, has_test_rows, unlisted };
     for (location, path, _) in &host_tables {
-        let result = File::open(location).and_then(|file| {
-            let table = TableFile::Shared(Arc::new(DiskTable(file)));
+        // A test may have more tables than a process may keep open.
+        let result = fs_err::read(location).and_then(|bytes| {
+            let table = TableFile::Shared(Arc::new(bytes));
             search.rows.add_test(location, path, table).map_err(io::Error::other)
         });
         search.note(location, result);
@@ -150,16 +147,8 @@ pub(in crate::gate) fn search(mut input: impl Read) -> Result<SearchAnswer, Stri
         // An agent discards the answer of a child that has not read all of its input.
         io::copy(&mut input, &mut io::sink()).map_err(|error| error.to_string())?;
     }
-    let mut named_files =
+    let named_files =
         if job.lists_named_files { search.rows.named_files() } else { BTreeSet::new() };
-    let mut bytes: usize = named_files.iter().map(String::len).sum();
-    while bytes > NAMED_BYTES_MAX
-        && !job.test_mounts.is_empty()
-        && let Some(name) = named_files.pop_last()
-    {
-        bytes -= name.len();
-        search.unlisted.insert("files that the test names (too many)".to_owned());
-    }
     Ok(SearchAnswer { found, left_out: search.unlisted, has_test, has_test_rows, named_files })
 }
 
@@ -291,8 +280,8 @@ fn add_host_test(
             if TableFormat::of_path(&path).is_none() {
                 continue;
             }
-            if bytes + size > TEST_TABLE_BYTES_MAX || tables.len() == HOST_TABLES_MAX {
-                unlisted.insert(format!("tables of {} (too large, or too many)", mount.root));
+            if bytes + size > TEST_TABLE_BYTES_MAX {
+                unlisted.insert(format!("tables of {} (too large)", mount.root));
             } else {
                 bytes += size;
                 tables.push((location, path, size));
@@ -475,6 +464,24 @@ mod tests {
                 assert_eq!(job.test.contains("share/1.jpg", id), is_read, "{path}, {size}");
             }
         }
+    }
+
+    #[test]
+    fn answer_has_every_file_that_a_thousand_mounted_tables_name() {
+        let row = |table: u32, row: u32| format!("{table}/{row:0>250}.png,a\n");
+        let tables = Vec::from_iter((0..1_100).map(|table| {
+            let rows: String = (0..16).map(|number| row(table, number)).collect();
+            (format!("{table}.csv"), format!("image,label\n{rows}"))
+        }));
+        let files = Vec::from_iter(tables.iter().map(|(path, text)| (&**path, &**text)));
+        let folder = tempfile::tempdir().expect("a directory");
+        let mut job = mounted(folder.path(), &files);
+        job.columns.files.insert("image".to_owned(), String::new());
+        job.lists_named_files = true;
+
+        let header = job_header(&job, 0).expect("a header");
+        let answer = search(header.as_slice()).expect("an answer");
+        assert_eq!((answer.named_files.len(), answer.left_out), (1_100 * 16, BTreeSet::new()));
     }
 
     #[test]
