@@ -396,7 +396,7 @@ fn files_that_a_table_names_are_compared_wherever_they_and_the_table_are() {
             )
             .replace(
                 r#"{ from: "dataset://DATASET@1", include: [metadata.csv, test/] }"#,
-                &format!("{{ from: '{images}images', at: inputs/data }}, lists: '{lists}lists'"),
+                &format!("'{images}images', lists: '{lists}lists'"),
             )
             .replace("inputs/data/train/list.csv", "inputs/data/list.csv")
             .replace("inputs/data/metadata.csv", "inputs/lists");

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use runyard_blobs::TreeListing;
 use runyard_examples::{ExamplesJob, JobFolders};
-use runyard_pipeline::Examples;
+use runyard_pipeline::{ExampleLayout, Examples};
 use runyard_proto::agent::WorkerSpec;
 use runyard_runtime::Account;
 use runyard_runtime::workspace::Workspace;
@@ -28,6 +28,13 @@ fn job_of(spec: &WorkerSpec) -> Result<Option<ExamplesJob>, WorkerFailure> {
 pub(super) fn read_paths(spec: &WorkerSpec, work: &Path) -> Vec<PathBuf> {
     let Ok(Some(job)) = job_of(spec) else { return Vec::new() };
     job.examples.paths().map(|path| work.join(path)).collect()
+}
+
+/// Returns whether the rows' paths start at or above `place`, so that they may lead into it.
+pub(super) fn may_name(spec: &WorkerSpec, place: &str) -> bool {
+    let Ok(Some(job)) = job_of(spec) else { return false };
+    let ExampleLayout::Rows(columns) = &job.examples.layout else { return false };
+    columns.files.values().any(|folder| Path::new(place).starts_with(folder))
 }
 
 /// Returns the files of the code snapshot, if [`prepare`] needs them.

@@ -18,7 +18,7 @@ use runyard_types::{Digest, ProjectName};
 use super::input_plan::{PlannedInput, destination_of};
 use super::large_inputs::TreePlacer;
 use super::mount_checks::WorkerMount;
-use super::{WorkerContext, WorkerHandle, hub_cache, selected_uploads};
+use super::{WorkerContext, WorkerHandle, examples, hub_cache, selected_uploads};
 use crate::chosen_files::{MountContent, mount_content, no_data, require_data};
 use crate::fault::WorkerFailure;
 use crate::mounts::canonical_allowed_path;
@@ -181,6 +181,19 @@ pub(super) async fn place(
         );
         if !placed.inputs.contains(&entry) {
             placed.inputs.push(entry);
+        }
+    }
+
+    for input in spec.inputs.iter().filter(|it| !it.mount.is_empty() && it.at.is_empty()) {
+        let (place, work) = (destination_of(input)?, workspace.work_dir());
+        if examples::may_name(spec, place.as_str())
+            && reject_symlink_in_path(&input.name, &place, &work).is_ok()
+            && let Some((_, path)) = placed.inputs.iter().find(|(name, _)| *name == input.name)
+        {
+            // The input's variable keeps the host path. Files that are already at the place stay.
+            let link = work.join(place.as_str());
+            let _ = fs_err::create_dir_all(link.with_file_name(""))
+                .and_then(|()| fs_err::os::unix::fs::symlink(path, &link));
         }
     }
 
