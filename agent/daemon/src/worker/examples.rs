@@ -30,11 +30,12 @@ pub(super) fn read_paths(spec: &WorkerSpec, work: &Path) -> Vec<PathBuf> {
     job.examples.paths().map(|path| work.join(path)).collect()
 }
 
-/// Returns whether the rows' paths start at or above `place`, so that they may lead into it.
+/// Returns whether the paths in the rows may lead into `place`.
 pub(super) fn may_name(spec: &WorkerSpec, place: &str) -> bool {
     let Ok(Some(job)) = job_of(spec) else { return false };
     let ExampleLayout::Rows(columns) = &job.examples.layout else { return false };
-    columns.files.values().any(|folder| Path::new(place).starts_with(folder))
+    let mut folders = columns.files.values().map(Path::new);
+    folders.any(|folder| folder.starts_with(place) || Path::new(place).starts_with(folder))
 }
 
 /// Returns the files of the code snapshot, if [`prepare`] needs them.

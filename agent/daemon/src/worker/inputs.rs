@@ -184,6 +184,7 @@ pub(super) async fn place(
         }
     }
 
+    // A mount without `at` is not in the working directory, where the examples' rows name their files.
     for input in spec.inputs.iter().filter(|it| !it.mount.is_empty() && it.at.is_empty()) {
         let (place, work) = (destination_of(input)?, workspace.work_dir());
         if examples::may_name(spec, place.as_str())

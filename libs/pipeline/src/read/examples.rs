@@ -6,7 +6,7 @@ use std::path::Path;
 use runyard_types::Name;
 
 use crate::codes::Code;
-use crate::model::{ExampleColumns, ExampleId, ExampleLayout, Examples, Output, Source, Stage};
+use crate::model::{ExampleColumns, ExampleId, ExampleLayout, Examples, Output, Stage};
 use crate::patterns::escape;
 use crate::read::context::{MapFields, MapShape, ReadContext};
 use crate::read::draft::StageDraft;
@@ -58,9 +58,6 @@ pub(super) fn read_examples(
     let examples = Examples { from: from?, layout: layout?, metric, in_flight: in_flight? };
 
     examples.paths().for_each(|path| add_to_test(&mut draft.stage, path));
-    if let ExampleLayout::Rows(columns) = &examples.layout {
-        columns.files.values().for_each(|folder| place_mount(&mut draft.stage, folder));
-    }
     let name = Name::new(Examples::OUTPUT_NAME).expect("a constant");
     if draft.stage.outputs.insert(name, Output::files(Examples::OUTPUT_PATH)).is_some() {
         let message = format!("`examples` adds the output `{}`", Examples::OUTPUT_NAME);
@@ -149,21 +146,6 @@ fn read_file_columns(cx: &mut ReadContext<'_>, node: &YamlNode) -> BTreeMap<Stri
 
 fn optional_text(cx: &mut ReadContext<'_>, fields: MapFields<'_>, key: &str) -> Option<String> {
     cx.non_blank(fields.get(key)?, &format!("`{key}`")).map(str::to_owned)
-}
-
-/// Adds a mount without `at` to the test, if no other input may provide `folder`. Of a folder above the
-/// mount's place, only the rows say whether they mean the mount, so the agent links it without an `at`.
-fn place_mount(stage: &mut Stage, folder: &str) {
-    let mut holders = stage
-        .inputs
-        .iter()
-        .filter(|(name, input)| Path::new(folder).starts_with(input.place(name)));
-    if let (Some((_, input)), None) = (holders.next(), holders.next())
-        && input.at.is_none()
-        && matches!(input.source, Source::Mount { .. })
-    {
-        add_to_test(stage, folder);
-    }
 }
 
 /// Adds the input that holds `path` to the stage's test, or else the snapshot's files there.

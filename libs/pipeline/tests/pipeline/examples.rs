@@ -34,26 +34,6 @@ fn folders_become_part_of_the_test() {
 }
 
 #[test]
-fn folder_of_named_files_changes_only_a_mount_that_would_be_missing() {
-    for (folder, input, at, is_test) in [
-        ("inputs/photos", "'mount:/m'", Some("inputs/photos"), true),
-        ("inputs/photos/val", "'mount:/m'", Some("inputs/photos"), true),
-        ("inputs/photos", "'file:photos'", None, false),
-        ("val", "{ from: 'mount:/m', at: val }", Some("val"), false),
-        ("inputs/photos-2", "'mount:/m'", None, false),
-        (".", "'mount:/m'", None, false),
-    ] {
-        let stage = evaluation(&format!(
-            "examples: {{ from: t.csv, id: a, files: {{ a: '{folder}' }} }}, \
-             inputs: {{ photos: {input} }}, test: {{ files: [a.py] }}"
-        ));
-        assert_eq!(stage.inputs["photos"].at.as_deref(), at, "{folder}, {input}");
-        let test = stage.test.expect("is set");
-        assert_eq!(test.inputs.contains("photos"), is_test, "{folder}, {input}");
-    }
-}
-
-#[test]
 fn eight_examples_are_in_flight_through_a_server_and_otherwise_one() {
     let in_flight = |keys| evaluation(keys).examples.expect("is set").in_flight;
     assert_eq!(in_flight("examples: { from: v }, server: serve"), 8);
