@@ -61,6 +61,17 @@ fn worst_example_shows_the_cached_champions_files_beside_the_candidates() {
         "{audio}.map((it) => it.seekable.length && it.seekable.end(0)).join() === '1,3'"
     ));
 
+    // The files are wider than the window, and must not push the prediction or the score out of it.
+    ui.wait_for_texts(&format!("{FIRST_ROW} ins"), &["labrador retriever"]);
+    for width in [390, 1280] {
+        ui.resize(width, 1000);
+        ui.wait_until(&format!(
+            "{}.filter((it) => it.getBoundingClientRect().right <= innerWidth).length === 2",
+            elements(":is(ins, b.bad)")
+        ));
+    }
+    assert_eq!(ui.count(&format!("{FIRST_ROW} figcaption")), 4, "the shared file has no caption");
+
     ui.click_text("button", "Lower is better");
     ui.wait_for_text("0 examples got worse, 39 better");
     ui.assert_harmless();

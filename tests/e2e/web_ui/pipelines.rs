@@ -31,6 +31,24 @@ fn start_run(ui: &mut WebUi, button: &str, wrong: &str, expected_run: &str) {
     ui.wait_for_texts("h1", &[expected_run]);
 }
 
+fn correct_a_refused_value(ui: &mut WebUi) {
+    let error = "dialog[open] [role=alert]";
+    ui.go("/pipelines");
+    ui.click_text("main button", "Start a run");
+    ui.fill(FIELD, "-1");
+    ui.wait_for_text("-p wrong=-1");
+    ui.click("dialog[open] button[type=submit]");
+    ui.wait_for_element(error);
+    let shown = ui.texts(error).concat();
+    assert!(shown.contains("wrong"), "{shown}");
+
+    ui.fill(FIELD, "20");
+    ui.wait_for_text("-p wrong=20");
+    assert_eq!(ui.count(error), 0, "the error is about another value");
+    ui.click_text("dialog[open] .dialog-buttons button", "Close");
+    ui.wait_until("!document.querySelector('dialog[open]')");
+}
+
 #[test]
 #[ignore = "long: starts another cluster and browser"]
 fn pipelines_are_listed_started_at_a_ref_and_repeated() {
@@ -57,6 +75,7 @@ fn pipelines_are_listed_started_at_a_ref_and_repeated() {
     assert_audited(&cluster, "Pipelines/Repeat", &["sam ok app-2"]);
     assert_eq!(cluster.wait_over("app-1", RUN_TIMEOUT)["state"], "succeeded");
     assert_eq!(cluster.wait_over("app-2", RUN_TIMEOUT)["outcome"], "rejected");
+    correct_a_refused_value(&mut ui);
 
     ui.log_in(&user_token(&cluster, "vi", "viewer", "default"));
     ui.go("/pipelines");

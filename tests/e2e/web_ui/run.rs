@@ -146,6 +146,10 @@ fn stage_of_thousands_of_tasks_is_summarized_paged_and_filtered() {
         ui.go(&format!("/runs/{run}?{query}"));
         assert!(ui.count("main *") < 3_000, "{query} draws every task");
     }
+    ui.go(&format!("/runs/{run}?tab=logs"));
+    ui.wait_until("document.querySelector('.item-list .table-foot').innerText.includes('2,000')");
+    ui.click_text(".item-list button", "Show more");
+    ui.wait_until("document.querySelectorAll('.item-list a').length >= 400");
     ui.go(&format!("/runs/{run}?stage=cell&sort=-task"));
     ui.wait_for_texts("tbody tr:first-child a", &["cell[1999]"]);
     ui.click_text(".table-foot button", "Next");

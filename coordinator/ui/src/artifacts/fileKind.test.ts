@@ -7,6 +7,10 @@ test("files that could run scripts are shown as text", () => {
   assert.deepEqual(["a.svg", "a.html", "a.png.js", "A.PNG", "a.jsonl"].map(fileKind), ["text", "text", "text", "image", "table"]);
 });
 
+test("a BMP file is an image", () => {
+  assert.equal(fileKind("scan.BMP"), "image");
+});
+
 test("a compressed file is a table only if its inner name is", () => {
   assert.deepEqual(["a.csv.gz", "a.jsonl.zst", "a.arrow", "a.tar.gz"].map(fileKind), ["table", "table", "table", "binary"]);
 });

@@ -178,6 +178,26 @@ mod tests {
     }
 
     #[test]
+    fn model_that_wakes_is_waiting_and_lacks_no_replicas() {
+        let replicas = vec![v1::Replica::default()];
+        let waking = v1::Revision { wanted_replicas: 1, replicas, ..revision(1, "serving") };
+        let view = v1::Deployment {
+            name: "nap".into(),
+            state: "serving".into(),
+            health: "waiting".into(),
+            health_reason: "starting from zero".into(),
+            serving_revision: 1,
+            revisions: vec![waking],
+            ..Default::default()
+        };
+
+        assert_eq!(view.describe_status(), "waiting");
+        assert_eq!(view.describe_status_notes(), [""; 0]);
+        assert_eq!(summary(&view), "revision 1 (run train-1) is waiting");
+        assert_eq!(lines(&view), ["note: nap is waiting: starting from zero"]);
+    }
+
+    #[test]
     fn stopped_release_comes_before_sleep_and_is_named_once() {
         let view = v1::Deployment {
             name: "us".into(),

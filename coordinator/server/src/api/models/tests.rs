@@ -4,9 +4,10 @@ use runyard_agents::ingest::ingest;
 use runyard_proto::agent::{ReplicaHealth, Report, RevisionReport};
 use runyard_proto::v1::WatchSignal;
 use runyard_state::entity::{MissingEvidence, RevisionState};
+use runyard_state::{RevisionStep, STATE_VERSION, SetVersion};
 use runyard_test_state::StateFixture;
 use runyard_test_state::deployments::{change_deployment, gateway_report, serving_fixture};
-use runyard_types::NodeName;
+use runyard_types::{Digest, NodeName};
 use tonic::Code;
 
 use super::*;
@@ -74,9 +75,9 @@ async fn restart_of_the_first_revision_cannot_be_rolled_back() {
     env.model();
     for number in [1, 2] {
         env.deploy(0, None);
-        env.advance(number, runyard_state::RevisionStep::Serving);
+        env.advance(number, RevisionStep::Serving);
     }
-    env.advance(1, runyard_state::RevisionStep::Retire);
+    env.advance(1, RevisionStep::Retire);
     let can_roll_back = |env: &StateFixture| {
         let deployment = env.state.deployments.values().next().expect("a deployment");
         let mut view = Deployment::default();
@@ -92,12 +93,50 @@ async fn restart_of_the_first_revision_cannot_be_rolled_back() {
         principal: "ann".into(),
         reason: "errors".into(),
     }));
-    env.advance(3, runyard_state::RevisionStep::Serving);
+    env.advance(3, RevisionStep::Serving);
     assert!(!can_roll_back(&env));
 
     let (server, models) = start(env).await;
     let shown = get(&server, &models).await;
     assert_eq!((shown.revisions[2].restarts, shown.tier.as_str()), (1, "production"));
+}
+
+#[tokio::test]
+async fn restarted_revision_has_the_run_and_the_commit_of_its_release() {
+    // The fixture deploys without releases. Raising the state's version records them.
+    let mut env = StateFixture::at_version(4);
+    let pipeline = "version: 3\nname: digits\nstages: { train: { run: x } }\n";
+    env.submit_with(pipeline, |run| run.git.commit = "c0ffee".into());
+    env.model();
+    let mut model = entity::Model::clone(env.state.models.values().next().expect("a model"));
+    let mut first = model.version(1).expect("a version").clone();
+    first.gate = Some(runyard_test_state::task("digits-1/train"));
+    let other_root = Digest::of(b"other model");
+    let second = entity::ModelVersion::new(2, other_root, env.state.clock.wall);
+    model.versions = [first, second].into_iter().collect();
+    env.state.models.insert_mut((model.project.clone(), model.name.clone()), Arc::new(model));
+
+    env.deploy(0, None);
+    env.advance(1, RevisionStep::Serving);
+    let deployment = env.state.deployments.values().next().expect("a deployment");
+    let mut spec = deployment.revisions[0].spec.clone();
+    (spec.model_version, spec.model_root) = (2, other_root);
+    env.deploy_spec(spec, None);
+    env.advance(2, RevisionStep::Serving);
+    env.advance(1, RevisionStep::Retire);
+    env.ok(Command::SetVersion(SetVersion { version: STATE_VERSION, principal: "ada".into() }));
+
+    env.ok(Command::Rollback(Rollback {
+        project: runyard_types::ProjectName::default_project(),
+        deployment: "digits".parse().expect("a name"),
+        to: Some(1),
+        principal: "ann".into(),
+        reason: "errors".into(),
+    }));
+    let (server, models) = start(env).await;
+    let shown = get(&server, &models).await.revisions;
+    let origins: Vec<_> = shown.iter().map(|it| (it.run.as_str(), it.commit.as_str())).collect();
+    assert_eq!(origins, [("digits-1", "c0ffee"), ("", ""), ("digits-1", "c0ffee")]);
 }
 
 #[test]
