@@ -1,11 +1,8 @@
 //! What is unusual about the lines of a delimited file.
 
 use super::records::Record;
-use crate::error::TableError;
+use crate::error::{TableError, quote_cell};
 use crate::report::Note;
-
-pub(super) const QUOTE_REMEDY: &str =
-    "write the file with a CSV library, which escapes quotes, or as JSON lines";
 
 #[derive(Debug, Default)]
 pub(super) struct Irregularities {
@@ -14,11 +11,12 @@ pub(super) struct Irregularities {
     pub(super) header_as_row_at: Option<u64>,
     pub(super) empty_rows: u64,
     pub(super) is_from_csv_library: bool,
-    /// The line of the first record that stray quotes may have joined from several rows: each of
-    /// its lines, or two if they are tab-separated, has as many cells as a row.
+    /// The line of the first record that stray quotes may have joined from several rows.
     possibly_joined_at: Option<u64>,
     /// The line of the first such record that is also tab-separated or has a numeric column.
     pub(super) probably_joined_at: Option<u64>,
+    /// That record's first line, quoted for a message.
+    joined_text: String,
 }
 
 impl Irregularities {
@@ -31,17 +29,26 @@ impl Irregularities {
         line: u64,
         delimiter: u8,
     ) {
-        self.is_from_csv_library |= record.has_escapes;
-        if !record.spans_lines || self.probably_joined_at.is_some() {
+        let is_tabbed = delimiter == b'\t' && record.len() > 1;
+        // Common Voice's TSV quotes nothing, yet has lines that look escaped.
+        self.is_from_csv_library |= record.has_escapes && (record.spans_lines || !is_tabbed);
+        if !record.spans_lines {
             return;
         }
 
         let lines = source.split(['\r', '\n']).filter(|line| !line.trim().is_empty());
-        let rows = lines.map(|line| line.split(char::from(delimiter)));
-        let mut is_full = rows.clone().map(|cells| cells.count() == record.len());
-        // Text rarely has tabs, so two full lines suffice, whatever lies between them.
-        let has_tabbed_rows = delimiter == b'\t' && is_full.clone().filter(|it| *it).count() > 1;
-        if !has_tabbed_rows && is_full.any(|it| !it) {
+        let rows = lines.clone().map(|line| line.split(char::from(delimiter)));
+        let mut widths = rows.clone().map(Iterator::count);
+        let looks_like_rows = if is_tabbed {
+            // Text rarely has tabs, so one whole row suffices, however uneven the other lines are.
+            record.texts().any(|text| text.contains('\t'))
+                && widths.skip(1).any(|width| width >= record.len())
+        } else {
+            widths.all(|width| width == record.len())
+        };
+        // A cell of several lines that cannot be rows shows that the TSV's quotes are meant.
+        self.is_from_csv_library |= is_tabbed && !looks_like_rows;
+        if !looks_like_rows || self.probably_joined_at.is_some() {
             return;
         }
 
@@ -55,6 +62,7 @@ impl Irregularities {
         self.possibly_joined_at.get_or_insert(line);
         if delimiter == b'\t' || is_numeric.contains(&true) {
             self.probably_joined_at = Some(line);
+            self.joined_text = lines.take(1).map(quote_cell).collect();
         }
     }
 
@@ -63,7 +71,9 @@ impl Irregularities {
         let suspect_line = match (self.is_from_csv_library, self.probably_joined_at) {
             (false, Some(line)) => {
                 let problem = format!(
-                    "a quote opens here and encloses lines that look like rows; {QUOTE_REMEDY}"
+                    "a quote opens here and encloses lines that look like rows, from {} on; write \
+                     the file with a CSV library and quote every cell, or as JSON lines",
+                    self.joined_text
                 );
                 return Err(TableError::at_line(line, problem));
             }

@@ -4,13 +4,16 @@ use std::ops::Range;
 
 use super::dialect::read_sample;
 use super::header::Header;
-use super::irregularities::{Irregularities, QUOTE_REMEDY};
+use super::irregularities::Irregularities;
 use super::records::{Dialect, Record, Records};
 use crate::error::TableError;
 use crate::input::{Input, Purpose};
 use crate::report::Note;
 use crate::sink::RowSink;
 use crate::text::Text;
+
+const QUOTE_REMEDY: &str =
+    "write the file with a CSV library, which escapes quotes, or as JSON lines";
 
 /// The number of empty rows at the end of a dataset's file that pass for an editor's leftovers.
 const TRAILING_EMPTY_ROWS_MAX: u64 = 10;

@@ -17,8 +17,24 @@ fn stray_quotes_in_a_tsv_swallow_no_rows() {
 
 #[test]
 fn stray_quotes_around_an_uneven_row_of_a_tsv_are_refused() {
-    let tsv = "id\ttext\ty\n1\t\"a\tcat\n2\tb\n3\tc\"\tcat\n4\td\tdog\n";
-    assert_refused("t.tsv", tsv, "encloses lines that look like rows");
+    for rows in [
+        "1\t\"a\tcat\n2\tb\n3\tc\"\tcat\n",
+        "1\t\"a\n2\tb\"\tcat\n",
+        "1\t\"a\tcat\n2\tb\tc\"\tcat\n",
+        "1\t\"a\tcat\n2\tb\n3\tc\"\tcat\n4\t\"\"\"Bye,\"\" he said.\"\tdog\n",
+    ] {
+        let message = "line 2: a quote opens here and encloses lines that look like rows, from “1";
+        assert_refused("t.tsv", format!("id\ttext\ty\n{rows}5\td\tdog\n"), message);
+    }
+}
+
+#[test]
+fn quoted_tabs_and_line_breaks_of_a_tsv_stay_in_their_cell() {
+    let text = |tsv: &str| table("t.tsv", tsv).rows[0][1].clone();
+    assert_eq!(text("id\ttext\ty\n1\t\"a\tb\nc\"\tcat\n"), "a\tb\nc");
+    // The next row or the header shows that these quotes are a library's.
+    assert_eq!(text("id\ttext\ty\n1\t\"a\n2\tb\"\tcat\n3\t\"c\nd\"\tdog\n"), "a\n2\tb");
+    assert_eq!(text("\"id\"\t\"text\"\t\"y\"\n\"1\"\t\"a\n2\tb\"\t\"cat\"\n"), "a\n2\tb");
 }
 
 #[test]
