@@ -3,6 +3,7 @@
 pub(crate) mod chat;
 pub(crate) mod files;
 pub(crate) mod rows;
+mod total_row;
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -12,6 +13,7 @@ use runyard_tables::{CellBuffer, CellKind, Json, quote_cell};
 
 use self::files::SplitColumn;
 use self::rows::{RawCell, read_rows};
+use self::total_row::TotalRow;
 use crate::error::ExamplesError;
 use crate::example::{Example, Value};
 use crate::reader::{ExampleReader, Visitor};
@@ -57,13 +59,17 @@ pub(crate) fn read(
     // A CSV column's type depends on all of its cells, so the data is read twice.
     let (mut notes, mut unread, mut unread_bytes, mut read_bytes) = (Vec::new(), Vec::new(), 0, 0);
     for (file, shown) in &files {
-        let (file_notes, reason) = read_rows((file, shown), id_column, &mut |_, cells| {
+        let mut total_row = TotalRow::default();
+        let (file_notes, reason) = read_rows((file, shown), id_column, &mut |position, cells| {
             cells.iter().for_each(|cell| table.observe(cell));
-            if named_split.is_some() || table.is_selected(cells) {
+            let is_selected = table.is_selected(cells);
+            total_row.observe(position, cells, is_selected);
+            if named_split.is_some() || is_selected {
                 paths.extend(path_of(cells));
             }
             Ok(())
         })?;
+        total_row.finish(shown)?;
         notes.extend(file_notes);
         match reason {
             None => read_bytes += fs_err::metadata(&file.path)?.len(),

@@ -20,6 +20,9 @@ pub(crate) fn scalar_json(cell: &str) -> Option<String> {
     }
 
     let digits = text.strip_prefix(['+', '-']).unwrap_or(text);
+    if digits.eq_ignore_ascii_case("inf") || digits.eq_ignore_ascii_case("infinity") {
+        return number_json(text).map(str::to_owned);
+    }
     if has_leading_zero(digits) || !digits.starts_with(|c: char| c.is_ascii_digit() || c == '.') {
         return None;
     }

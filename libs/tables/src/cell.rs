@@ -43,3 +43,10 @@ pub fn bool_letter(text: &str) -> Option<bool> {
 pub fn has_leading_zero(text: &str) -> bool {
     matches!(text.as_bytes(), [b'0', b'0'..=b'9', ..]) && text.parse::<f64>().is_ok()
 }
+
+/// Returns whether a CSV cell says what spreadsheets write into a row of sums.
+pub fn is_total_label(cell: Cell<'_>) -> bool {
+    let label = cell.text.trim().trim_end_matches(':');
+    matches!(cell.kind, CellKind::Unquoted | CellKind::Quoted)
+        && ["total", "totals", "grand total"].iter().any(|total| label.eq_ignore_ascii_case(total))
+}

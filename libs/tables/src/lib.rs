@@ -33,7 +33,7 @@ mod text;
 mod time;
 mod zip;
 
-pub use cell::{Cell, CellKind, bool_letter, has_leading_zero};
+pub use cell::{Cell, CellKind, bool_letter, has_leading_zero, is_total_label};
 pub use error::{TableError, first_five, quote_cell, shorten};
 pub use file_kind::{
     FileKind, LeftOutReason, TableFormat, is_hidden_or_auxiliary, without_compression_suffix,

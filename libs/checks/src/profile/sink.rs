@@ -1,13 +1,10 @@
 //! Receives a file's cells from the reader, and passes them to the profiles of their columns.
 
-use runyard_tables::{Cell, CellKind, Column, Note, Position, RowSink, Stop};
+use runyard_tables::{Cell, Column, Note, Position, RowSink, Stop, is_total_label};
 
 use super::column::ColumnProfile;
 use super::request::ProfileRequest;
 use crate::drift::TableDistribution;
-
-/// What spreadsheets write into the first cell of a row of sums.
-const TOTAL_LABELS: [&str; 3] = ["total", "totals", "grand total"];
 
 pub(super) struct ProfileSink<'r, 'a> {
     request: &'r ProfileRequest<'a>,
@@ -79,10 +76,4 @@ impl RowSink for ProfileSink<'_, '_> {
     fn expects(&self, name: &str, _cell: Cell<'_>) -> bool {
         self.request.names(name)
     }
-}
-
-fn is_total_label(cell: Cell<'_>) -> bool {
-    let label = cell.text.trim().trim_end_matches(':');
-    matches!(cell.kind, CellKind::Unquoted | CellKind::Quoted)
-        && TOTAL_LABELS.iter().any(|total| label.eq_ignore_ascii_case(total))
 }

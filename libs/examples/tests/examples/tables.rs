@@ -31,6 +31,44 @@ fn missing_value_is_none_in_every_column_but_the_label() {
 }
 
 #[test]
+fn infinity_is_a_number_among_numbers_and_a_word_among_words() {
+    let data = "x,word,y\n1.5,inf,a\ninf,sup,b\n-Infinity,inf,a\n";
+    let outcome = table("t.csv", data, "[x]").predict(SHOW).expect("succeeds");
+    assert_eq!(
+        outcome.column("y_pred"),
+        ["x=1.5 word='inf'", "x=inf word='sup'", "x=-inf word='inf'"]
+    );
+}
+
+#[test]
+fn closing_row_of_sums_is_refused_under_every_metric() {
+    for (metric, last) in [("mine", "Total,0.3,"), ("mae", "Total,,3")] {
+        let data = format!("name,x,y\na,0.1,1\nb,0.2,2\n{last}\n,,\n");
+        let keys = format!("from: t.csv, id: [name, x], label: y, metric: {metric}");
+        let outcome = Project::new(&[("t.csv", data.as_str())], &keys).predict("1");
+        assert_refused(outcome, "`t.csv`, line 4: the row “Total” has the sum");
+    }
+}
+
+#[test]
+fn example_or_class_named_total_stays() {
+    for rows in [
+        "a,1,p\nb,2,q\nTotal,7,p\n",
+        "a,1,p\nb,0,q\nTotal,1,p\n",
+        "a,1,Total\nb,2,q\nc,3,Total\n",
+        "a,1,p\nb,2,q\nTotal,3,p\nc,4,q\n",
+    ] {
+        let project = table("t.csv", &format!("name,x,y\n{rows}"), "[name]");
+        assert_eq!(project.predict("1").expect(rows).column("id").len(), rows.lines().count());
+    }
+
+    let data = "name,x,part,y\na,1,u,p\nb,2,u,q\nTotal,3,,\n";
+    let keys = "from: t.csv, id: name, label: y, metric: accuracy, where: { part: u }";
+    let outcome = Project::new(&[("t.csv", data)], keys).predict("1").expect("succeeds");
+    assert_eq!(outcome.column("id"), ["a", "b"]);
+}
+
+#[test]
 fn ids_survive_growth_reordering_relabeling_a_new_column_and_another_format() {
     let ids = |name, text| table(name, text, "[x]").predict("1").expect("succeeds").column("id");
     let before = ids("t.csv", "x,y\n1,0\n2,1\n1,0\n");
