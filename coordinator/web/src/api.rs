@@ -230,8 +230,10 @@ pub(crate) async fn deployment(
     Path(name): Path<String>,
     Query(scope): Query<ProjectQuery>,
 ) -> JsonResult {
-    let request =
-        authenticated_request(&headers, GetDeploymentRequest { project: scope.project, name })?;
+    let request = authenticated_request(
+        &headers,
+        GetDeploymentRequest { project: scope.project, name, ..Default::default() },
+    )?;
     message_response(
         "runyard.v1.Deployment",
         ctx.host.models().get_deployment(request).await?.get_ref(),

@@ -128,7 +128,7 @@ fn deployment_shows_each_revisions_traffic_and_only_an_operator_rolls_it_back() 
     cluster.cli(&folder, &["run", "--wait", "-p", "kind=three"]).exits(0);
     ui.wait_for_texts(&column("state"), &["serving", "rolled back", "warm"]);
     ui.wait_until(
-        "document.querySelector('.row-action button').getBoundingClientRect().right < 800",
+        "document.querySelector('.row-action button')?.getBoundingClientRect().right < 800",
     );
     assert_eq!(ui.perform("Roll back to this", None), "runyard rollback served --to 1");
     wait_for_answer("one");

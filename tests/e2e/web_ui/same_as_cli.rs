@@ -66,6 +66,7 @@ fn pages_say_what_the_cli_says_after_a_rollback_in_one_region() {
 
     compare_runs(&mut ui, &cluster);
     compare_deployments(&mut ui, &cluster);
+    compare_rollback_dialogs(&mut ui, &cluster);
     compare_model_and_test_data(&mut ui, &cluster);
     staging_replica_waits_for_the_gpu(&mut ui, &cluster);
     ui.assert_harmless();
@@ -209,6 +210,24 @@ fn compare_deployments(ui: &mut WebUi, cluster: &Cluster) {
     }
     let eu = json_of(cluster, "deploy get eu");
     assert!(text(&eu["findings"][0]["remedy"]).starts_with("runyard rollback eu --to 2"), "{eu}");
+}
+
+fn compare_rollback_dialogs(ui: &mut WebUi, cluster: &Cluster) {
+    // `us` has marked the model that `eu` leaves. In `us`, a further rollback changes only the server.
+    for (name, target) in [("eu", 2), ("us", 1)] {
+        let preview = &json_of(cluster, &format!("deploy get {name}"))["rollback"];
+        assert_eq!(preview["revision"], target, "{preview}");
+        assert!(list(&preview["marked_models"]).is_empty(), "{preview}");
+
+        ui.go(&format!("/deployments/{name}"));
+        ui.wait_until(&format!("document.querySelector('h1')?.innerText.startsWith('{name}')"));
+        ui.click_text("main button", "Roll back");
+        ui.wait_for_element("dialog[open]");
+        let dialog = ui.texts("dialog[open]").concat();
+        assert!(dialog.contains(&format!("revision {target} (churn@1")), "{dialog}");
+        assert!(!dialog.contains("marked"), "{dialog}");
+        ui.click_text("dialog[open] button", "Close");
+    }
 }
 
 fn compare_model_and_test_data(ui: &mut WebUi, cluster: &Cluster) {

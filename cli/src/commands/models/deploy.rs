@@ -209,8 +209,11 @@ pub(crate) async fn get(client: &Client, name: &str) -> Result<v1::Deployment> {
     client
         .read(|client| {
             let mut models = client.models();
-            let request =
-                v1::GetDeploymentRequest { project: client.project, name: name.to_owned() };
+            let request = v1::GetDeploymentRequest {
+                project: client.project,
+                name: name.to_owned(),
+                ..Default::default()
+            };
             async move { models.get_deployment(request).await }
         })
         .await

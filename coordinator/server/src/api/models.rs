@@ -13,6 +13,7 @@ mod releases;
 mod replay_view;
 mod replicas;
 mod rollback;
+mod rollback_preview;
 mod rollout;
 pub(super) mod standing;
 #[cfg(test)]
@@ -50,6 +51,7 @@ use runyard_support::wall_ms;
 use runyard_types::{AliasName, TaskKey};
 use tonic::{Request, Response, Status, Streaming};
 
+use self::rollback_preview::{PREVIEWS_MAX, preview};
 use crate::api::version_pages::PAGE_BYTES;
 use crate::context::ServerContext;
 
@@ -292,7 +294,8 @@ runyard_requests::grpc_service!(
                 .filter(|deployment| deployment.project == project && !deployment.is_removed())
                 .map(|deployment| {
                     let mut item = deployment_view::deployment(&self.ctx, &view.state, deployment);
-                    deployment_findings::add(&view.state, deployment, &principal.name, &mut item);
+                    deployment_findings::add(&mut item);
+                    item.rollback = preview(&view.state, deployment, &principal.name, None);
                     item
                 })
                 .collect();
@@ -313,7 +316,15 @@ runyard_requests::grpc_service!(
             let advice = crate::api::runs::hotfix::deployment_advice(&self.ctx, deployment).await;
             response.get_mut().hotfix_advice = advice.unwrap_or_default();
             response.get_mut().still_serving = rollback::still_serving(&view.state, deployment);
-            deployment_findings::add(&view.state, deployment, &principal.name, response.get_mut());
+            deployment_findings::add(response.get_mut());
+            response.get_mut().rollback = preview(&view.state, deployment, &principal.name, None);
+            let mut targets = request.rollback_targets;
+            targets.truncate(PREVIEWS_MAX);
+            let revisions = response.get_mut().revisions.iter_mut();
+            for revision in revisions.filter(|it| targets.contains(&it.number)) {
+                let to = Some(revision.number);
+                revision.rollback = preview(&view.state, deployment, &principal.name, to);
+            }
             Ok(response)
         }
 

@@ -175,6 +175,7 @@ impl DemoContext<'_> {
             let request = v1::GetDeploymentRequest {
                 project: self.client.project.clone(),
                 name: MODEL.to_owned(),
+                ..Default::default()
             };
             async move { models.get_deployment(request).await }
         })

@@ -1,8 +1,8 @@
 //! Says what a deployment serves, what is wrong with it, and what to do about that.
 
 use runyard_proto::v1::{self, Finding};
+use runyard_state::State;
 use runyard_state::entity::Deployment;
-use runyard_state::{Command, Rollback, State};
 use runyard_types::FrozenText;
 use runyard_types::states::{DeploymentHealth, ReleaseState};
 
@@ -58,19 +58,10 @@ pub(super) fn unserved_alias(state: &State, deployment: &Deployment) -> Option<F
     })
 }
 
-/// Fills in the fields that depend on the rest of `view`, and on the caller.
-pub(super) fn add(state: &State, deployment: &Deployment, caller: &str, view: &mut v1::Deployment) {
+/// Fills in the fields that depend on the rest of `view`.
+pub(super) fn add(view: &mut v1::Deployment) {
     view.summary = summary(view);
     view.findings = findings(view);
-
-    let rollback = Rollback {
-        project: deployment.project.clone(),
-        deployment: deployment.name.clone(),
-        to: None,
-        principal: caller.to_owned(),
-        reason: String::new(),
-    };
-    view.can_roll_back = state.dry_run(Command::Rollback(rollback)).is_ok();
 }
 
 fn summary(view: &v1::Deployment) -> String {

@@ -110,7 +110,7 @@ pub(super) fn deployment(
         unserved_alias: super::deployment_findings::unserved_alias(state, deployment),
         summary: String::new(),
         findings: Vec::new(),
-        can_roll_back: false,
+        rollback: None,
         live: None,
         warnings: Vec::new(),
         status: String::new(),
@@ -209,6 +209,7 @@ fn revision(
     v1::Revision {
         number: revision.number,
         restarts: if original < revision.number { original } else { 0 },
+        rollback: None,
         failure: String::new(),
         model: revision.spec.model.to_string(),
         latency_ms: sum_by_key(reports.iter().flat_map(|report| &report.latency_ms)),

@@ -21,7 +21,7 @@ async fn start(env: StateFixture) -> (TestServer, ModelsService) {
 }
 
 fn digits() -> GetDeploymentRequest {
-    GetDeploymentRequest { project: String::new(), name: "digits".into() }
+    GetDeploymentRequest { name: "digits".into(), ..Default::default() }
 }
 
 async fn get(server: &TestServer, models: &ModelsService) -> Deployment {
@@ -70,6 +70,27 @@ async fn scale_and_restart_warn_when_there_is_no_room() {
 }
 
 #[tokio::test]
+async fn rollback_is_previewed_on_request_and_changes_nothing() {
+    let mut env = StateFixture::new();
+    env.model();
+    for number in [1, 2] {
+        env.deploy(0, None);
+        env.advance(number, runyard_state::RevisionStep::Serving);
+    }
+    let (server, models) = start(env).await;
+
+    let request = GetDeploymentRequest { rollback_targets: vec![1, 2, u32::MAX], ..digits() };
+    let shown = models.get_deployment(server.request(request)).await.expect("found").into_inner();
+    assert_eq!(shown.rollback.as_ref().map(|it| it.revision), Some(1));
+    assert_eq!(shown.revisions[0].rollback, shown.rollback);
+    assert!(shown.revisions[1].rollback.is_none());
+
+    let later = get(&server, &models).await;
+    assert_eq!(later.serving_revision, 2);
+    assert!(later.revisions[0].rollback.is_none());
+}
+
+#[tokio::test]
 async fn restart_of_the_first_revision_cannot_be_rolled_back() {
     let mut env = StateFixture::new();
     env.model();
@@ -80,9 +101,7 @@ async fn restart_of_the_first_revision_cannot_be_rolled_back() {
     env.advance(1, RevisionStep::Retire);
     let can_roll_back = |env: &StateFixture| {
         let deployment = env.state.deployments.values().next().expect("a deployment");
-        let mut view = Deployment::default();
-        deployment_findings::add(&env.state, deployment, "ann", &mut view);
-        view.can_roll_back
+        preview(&env.state, deployment, "ann", None).is_some()
     };
     assert!(can_roll_back(&env));
 

@@ -80,7 +80,7 @@ function Overview({ deployment, updatedMs }: { deployment: Deployment; updatedMs
     <>
       {waiting?.map(({ run }) => <Notice key={run} tone="busy">The release of <RunLink run={run} /> waits for approval.</Notice>)}
       {serving ? <RevisionStats deployment={deployment} revision={serving} /> : <Notice tone="idle">No revision is live.</Notice>}
-      {serving?.unproven && hasGatewayTraffic(deployment) && deployment.can_roll_back && (
+      {serving?.unproven && hasGatewayTraffic(deployment) && deployment.rollback && (
         <p class="muted">Revision {serving.number} has answered few requests so far, so any alarm rolls it back.</p>
       )}
       <ReleaseTrendCard releases={releases} scores={deployment.metrics} />

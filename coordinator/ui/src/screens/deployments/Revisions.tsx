@@ -1,13 +1,13 @@
 // A deployment's revisions, and the replicas of one of them.
 
-import { useRpc, type Deployment, type Replica, type Revision } from "../../api";
+import { rpc, useQuery, type Deployment, type Replica, type Revision } from "../../api";
 import { Age, Card, CliCommand, DataTable, Facts, Message, StateBadge, type Column } from "../../components";
 import { formatCount, formatNumber } from "../../format";
 import { hrefWith, links, useParam } from "../../router";
 import { pairChips, RunLink, ShortHash } from "../models/shared";
 import { ErrorRate, LatencyBars, ModelLink, Percentile, readyReplicas, RequestCount, revisionColor, SuccessRate } from "./parts";
 import { RollbackButton } from "./Rollback";
-import { revisionToUndo, rollbackTargets } from "./rollout";
+import { revisionToUndo } from "./rollout";
 import { hasGatewayTraffic } from "./status";
 import { describeTokens } from "./tokens";
 
@@ -20,9 +20,10 @@ export function Revisions({ deployment }: { deployment: Deployment }) {
   const [extent, setExtent] = useParam("revisions");
   const all = deployment.revisions.toReversed();
   const selected = all.find((it) => String(it.number) === chosen) ?? revisionToUndo(deployment) ?? all[0];
-  const targets = rollbackTargets(deployment);
-  const model = useRpc("Models/GetModel", targets[0] ? { name: targets[0].model } : null).data;
-  const wasRolledBack = (it: Revision) => it.model === model?.name && model.versions.some(({ version, standing }) => version === it.model_version && standing === "rolled_back");
+  const isListed = (it: Revision, at: number) => at < REVISIONS_SHOWN || it === selected || it.weight_permille > 0;
+  // An older revision gets its button when it is selected.
+  const request = { name: deployment.name, rollback_targets: all.filter(isListed).map((it) => it.number) };
+  const previewed = useQuery(["rollbacks", request, all.map((it) => it.state)], (signal) => rpc("Models/GetDeployment", request, signal)).data;
   const columns: Column<Revision>[] = [
     {
       key: "number",
@@ -30,7 +31,7 @@ export function Revisions({ deployment }: { deployment: Deployment }) {
       render: ({ number }) => <a href={hrefWith({ revision: number })}><span class="swatch" style={{ background: `var(${revisionColor(number)})` }} /> <b>{number}</b></a>,
     },
     { key: "state", title: "State", render: (it) => <StateBadge state={["down", "asleep", "waiting"].includes(deployment.health) && it.state === "serving" ? deployment.health : it.state} /> },
-    { key: "action", title: "", class: "row-action", render: (it) => targets.includes(it) && <RollbackButton deployment={deployment} to={it} wasRolledBack={wasRolledBack(it)} /> },
+    { key: "action", title: "", class: "row-action", render: ({ number }) => previewed?.revisions.filter((it) => it.number === number).map((it) => <RollbackButton key={number} deployment={previewed} to={it} />) },
     { key: "model", title: "Model", class: "long-name", render: (it) => <ModelLink revision={it} /> },
     { key: "traffic", title: "Traffic", numeric: true, render: (it) => `${it.weight_permille / 10}%` },
     { key: "requests", title: "Requests", numeric: true, render: (it) => <RequestCount revision={it} /> },
@@ -44,7 +45,7 @@ export function Revisions({ deployment }: { deployment: Deployment }) {
   const shownColumns = columns
     .filter(({ numeric, key }) => hasGatewayTraffic(deployment) || !(numeric || key === "latency"))
     .map((it) => ({ ...it, class: `revision-${it.key} ${it.class ?? ""}` }));
-  const shown = extent === "all" ? all : all.filter((it, at) => at < REVISIONS_SHOWN || it === selected || it.weight_permille > 0);
+  const shown = extent === "all" ? all : all.filter(isListed);
   return (
     <>
       <Card title="Revisions" actions={hasGatewayTraffic(deployment) && <span class="muted small">Counted since the gateways started</span>} flush>

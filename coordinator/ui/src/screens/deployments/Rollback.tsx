@@ -1,6 +1,6 @@
 import { rpc, type Deployment, type Revision } from "../../api";
 import { ActionButton } from "../../components";
-import { defaultTarget, modelsToMark, revisionToUndo } from "./rollout";
+import { revisionToUndo } from "./rollout";
 
 function describe({ number, model, model_version, input_models, commit }: Revision): string {
   const models = [`${model}@${model_version}`, ...Object.values(input_models)].join(" + ");
@@ -8,39 +8,32 @@ function describe({ number, model, model_version, input_models, commit }: Revisi
 }
 
 /** Rolls back to the revision `to`, or else to the one that `runyard rollback` would choose. */
-export function RollbackButton({ deployment, to, wasRolledBack }: { deployment: Deployment; to?: Revision; wasRolledBack?: boolean }) {
-  const { name } = deployment;
+export function RollbackButton({ deployment, to }: { deployment: Deployment; to?: Revision }) {
+  const { name, rolling_back_from: leaving } = deployment;
+  if (leaving && !to) return <UndoRollbackButton name={name} leaving={leaving} />;
+  const preview = (to ?? deployment).rollback;
   const from = revisionToUndo(deployment);
-  if (!from) return null;
-  if (deployment.rolling_back_from) return <UndoRollbackButton name={name} leaving={deployment.rolling_back_from} />;
-  if (!to && !deployment.can_roll_back) return null;
+  const target = deployment.revisions.find((it) => it.number === preview?.revision);
+  if (!preview || !from || !target || target.number === leaving) return null;
 
-  const target = to ?? defaultTarget(deployment);
-  const marked = modelsToMark(deployment, from, target);
-  const takeover = !target
-    ? "The newest earlier revision with a good model is started again, and takes over when it is ready."
-    : target.state === "retired"
-      ? `The replicas of ${describe(target)} are started again, and take over when they are ready.`
-      : `All traffic returns to ${describe(target)} at once.`;
-  const effect = deployment.published ? "The earlier release's publish command runs again. It is live once that succeeds." : takeover;
+  const { restarts, needs_reason, marked_models: marked } = preview;
+  const takeover = restarts ? `The replicas of ${describe(target)} are started again, and take over when they are ready.` : `All traffic returns to ${describe(target)} at once.`;
+  const effect = deployment.published ? `The publish command of ${describe(target)} runs again. It is live once that succeeds.` : takeover;
   return (
     <ActionButton
       // An open dialog closes if the gateway rolls back first. Confirming it would go back one revision further.
-      key={`${from.number} ${target?.number}`}
+      key={`${from.number} ${target.number}`}
       label={to ? "Roll back to this" : "Roll back"}
       title={`Roll back revision ${from.number} of ${name}?`}
       kind={to ? undefined : "danger"}
       role="operator"
-      reason={wasRolledBack ? "required" : "optional"}
+      reason={needs_reason ? "required" : "optional"}
       cli={(reason) => ["rollback", name, ...(to ? ["--to", String(to.number)] : []), ...(reason ? [`--reason=${reason}`] : [])]}
       perform={(reason) => rpc("Models/Rollback", { deployment: name, to_revision: to?.number ?? 0, reason })}
     >
       {effect}
-      {!to && target?.state === "warm" && " If that only repeats the current release, the last release that differs takes over instead."}
-      {marked.length > 0 &&
-        ` ${target ? "" : "If that has another model, "}${marked.join(", ")} ${marked.length > 1 ? "are" : "is"} marked as rolled back. Other deployments keep serving what they serve.`}
-      {!to && target?.state !== "serving" && " Any release that the rollback skips is marked as well."}
-      {to && wasRolledBack && ` ${to.model}@${to.model_version} was rolled back earlier. Your reason allows it again.`}
+      {marked.length > 0 && ` ${marked.join(", ")} ${marked.length > 1 ? "are" : "is"} marked as rolled back. Other deployments keep serving what they serve.`}
+      {needs_reason && ` ${target.model}@${target.model_version} was rolled back earlier. Your reason allows it again.`}
       {deployment.pins.length === 0 && <p>If no pin appears afterwards, press Pin, or a commit or new data can undo the rollback.</p>}
     </ActionButton>
   );

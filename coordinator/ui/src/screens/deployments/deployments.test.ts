@@ -1,11 +1,10 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import type { Deployment, Revision, Rollout } from "../../api/types";
+import type { Rollout } from "../../api/types";
 import { lastDayCurves } from "./lastDay";
 import { bucketLabel, latencyBuckets, percentileBucket } from "./latency";
 import { successLabel } from "./outcomes";
-import { defaultTarget, modelsToMark, rollbackTargets } from "./rollout";
 import { promoterRole } from "./rolloutSteps";
 import { trafficRates } from "./traffic";
 
@@ -47,36 +46,4 @@ test("a submitter may promote only when that approval is due", () => {
   const role = (approval: string, awaits_approval: boolean, paused_by = "") => promoterRole({ steps: [{ approval }], step: 1, awaits_approval, paused_by } as Rollout);
   assert.deepEqual([role("submitter", true), role("submitter", false), role("submitter", true, "ada")], ["submitter", "operator", "operator"]);
   assert.deepEqual([role("", false), role("admin", false)], ["operator", "admin"]);
-});
-
-test("a rollout can return only to a running revision", () => {
-  const targets = (...states: string[]) => {
-    const revisions = states.map((state, at) => ({ number: at + 1, state }));
-    const deployment = { revisions, serving_revision: states.indexOf("serving") + 1 } as Deployment;
-    return [rollbackTargets(deployment).map((it) => it.number), defaultTarget(deployment)?.number];
-  };
-  assert.deepEqual(targets("retired", "rolled_back", "warm", "serving"), [[3, 1], 3]);
-  assert.deepEqual(targets("retired", "warm", "serving", "canary"), [[3, 2], 3]);
-  assert.deepEqual(targets("retired", "serving", "retired", "failed"), [[1], undefined]);
-  assert.deepEqual(targets("failed"), [[], undefined]);
-});
-
-test("no revision is a target while a rollback's target starts", () => {
-  const revisions = ["retired", "serving", "starting"].map((state, at) => ({ number: at + 1, state }));
-
-  assert.deepEqual(rollbackTargets({ revisions, serving_revision: 2, rolling_back_from: 2 } as Deployment), []);
-});
-
-test("a restart cannot be rolled back to the revision that it restarts", () => {
-  const revisions = ["retired", "retired", "rolled_back", "serving"].map((state, at) => ({ number: at + 1, state, restarts: at === 3 ? 2 : 0 }));
-
-  assert.deepEqual(rollbackTargets({ revisions, serving_revision: 4 } as Deployment).map((it) => it.number), [1]);
-});
-
-test("a rollback marks the models of the releases that it skips", () => {
-  const revision = (number: number, state: string) => ({ number, state, model: "digits", model_version: number, model_root: `root ${number}` }) as Revision;
-  const [first, previous, live] = [revision(1, "retired"), revision(4, "warm"), revision(5, "serving")];
-  const deployment = { revisions: [first, revision(2, "retired"), revision(3, "failed"), previous, live] } as Deployment;
-  assert.deepEqual(modelsToMark(deployment, live, first), ["digits@2", "digits@4", "digits@5"]);
-  assert.deepEqual(modelsToMark(deployment, live, previous), ["digits@5"]);
 });
