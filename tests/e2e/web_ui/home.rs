@@ -63,6 +63,14 @@ fn champion_without_a_deployment_is_live_on_the_home_page() {
     ui.perform("Pin", Some(EVIL));
     cluster.cli(&folder, &["run", "--detach", "-p", "kind=two"]).exits(0);
     ui.wait_for_texts(WAITING_FOR_ME, &["batch-2/gate"]);
+    assert!(!ui.text().contains("Roll back"), "there is no earlier release");
+    for width in [390, 1280] {
+        ui.resize(width, 1000);
+        ui.wait_until(
+            "[...document.querySelectorAll('.home :is(button, h3, dd)')]
+                .every((it) => it.getBoundingClientRect().right <= innerWidth)",
+        );
+    }
     assert_eq!(ui.perform("Approve", Some("ok")), "runyard approve batch-2/gate --reason=ok");
     ui.wait_for_texts(LIVE_MODELS, &["batch@2"]);
 

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use runyard_pipeline::{ModelAt, ModelRef};
 use runyard_proto::v1::RollbackPreview;
-use runyard_state::entity::Deployment;
-use runyard_state::{Command, EntryTimestamp, Rollback, State};
-use runyard_types::DurationMs;
+use runyard_state::entity::{Deployment, Model};
+use runyard_state::{Command, EntryTimestamp, RollBackAlias, Rollback, State};
 use runyard_types::states::VersionStatus;
+use runyard_types::{AliasName, DurationMs};
 
 use super::rollback::original_number;
 use super::standing;
@@ -26,10 +27,7 @@ pub(super) fn preview(
     let apply = |reason: &str| {
         let (project, deployment) = (project.clone(), name.clone());
         let (principal, reason) = (caller.to_owned(), reason.to_owned());
-        let command = Command::Rollback(Rollback { project, deployment, to, principal, reason });
-        let at = EntryTimestamp { wall: state.clock.wall, delta: DurationMs::ZERO };
-        let mut copy = state.clone();
-        copy.apply(0, at, command).outcome.is_ok().then_some(copy)
+        applied(state, Command::Rollback(Rollback { project, deployment, to, principal, reason }))
     };
     let without_reason = apply("");
     let needs_reason = without_reason.is_none();
@@ -51,6 +49,25 @@ pub(super) fn preview(
         needs_reason,
         marked_models: marked(&after).difference(&marked(state)).cloned().collect(),
     })
+}
+
+/// Returns the version to which a rollback would take an alias, unless it would be refused.
+pub(super) fn alias_target(state: &State, model: &Model, name: &AliasName) -> Option<u64> {
+    let command = RollBackAlias {
+        project: model.project.clone(),
+        alias: ModelRef { name: model.name.clone(), at: ModelAt::Alias(name.clone()) },
+        to: None,
+        principal: "preview".to_owned(),
+        reason: String::new(),
+    };
+    let after = applied(state, Command::RollBackAlias(command))?;
+    Some(after.model(&model.project, &model.name)?.aliases.get(name)?.version)
+}
+
+fn applied(state: &State, command: Command) -> Option<State> {
+    let at = EntryTimestamp { wall: state.clock.wall, delta: DurationMs::ZERO };
+    let mut copy = state.clone();
+    copy.apply(0, at, command).outcome.is_ok().then_some(copy)
 }
 
 /// Returns the rolled-back versions, as `NAME@VERSION`, among the models of revision `first` and

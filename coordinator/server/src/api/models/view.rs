@@ -12,6 +12,7 @@ use runyard_types::FrozenText;
 use runyard_types::ProjectName;
 use runyard_types::states::{GateStatus, ReleaseState};
 
+use super::rollback_preview::alias_target;
 use super::{gate_override, standing};
 use crate::api::version_pages::PAGE_BYTES;
 use crate::api::version_pages::page;
@@ -94,6 +95,9 @@ pub(super) fn list_items(state: &State, project: &ProjectName) -> Vec<v1::Model>
         standing::complete(state, model, shown);
         for (alias, name) in item.aliases.iter_mut().zip(model.aliases.keys()) {
             alias.live_undeployed = standing::is_live_undeployed(state, model, name);
+            if alias.live_undeployed {
+                alias.rollback_version = alias_target(state, model, name).unwrap_or_default();
+            }
         }
         item
     });
@@ -134,6 +138,7 @@ pub(super) fn summary(state: &State, model: &Model) -> v1::Model {
                 revision: alias.revision,
                 pending: alias.is_pending(),
                 live_undeployed: false,
+                rollback_version: 0,
                 // The pipeline whose gate first promoted to the alias.
                 owner: alias.owner.as_ref().map(ToString::to_string).unwrap_or_default(),
             })

@@ -89,7 +89,7 @@ test("the record's own examples stand in for expired results", () => {
 test("an alias's moves end at its present version", () => {
   const moved = (subject: string, at_ms: number, version: string) => ({ kind: "alias.moved", subject, at_ms, attributes: { version } }) as unknown as Event;
   const events = [moved("m@best", 1, "1"), moved("m@best.eu", 2, "9"), moved("m@best", 3, ""), moved("m@best", 5, "2")];
-  const alias = { name: "best", version: 2, protected: true, moved_ms: 5, revision: 7, pending: false, live_undeployed: false, owner: "" };
+  const alias = { name: "best", version: 2, protected: true, moved_ms: 5, revision: 7, pending: false, live_undeployed: false, rollback_version: 0, owner: "" };
   assert.deepEqual(aliasMoves("m", alias, events).map((move) => move.version), [1, undefined, 2]);
   assert.deepEqual(aliasMoves("m", alias, []), [{ atMs: 5, version: 2 }]);
 });

@@ -73,7 +73,7 @@ function ChampionItem({ model, alias }: { model: Model; alias: Alias }) {
         <p class="muted live-model"><a href={links.model(model.name, { version: alias.version })}>{model.name}@{alias.version}</a> · <Age ms={alias.moved_ms} /></p>
         <div class="row">
           <PinButton name={name} pins={pins} />
-          {alias.version > 1 && (
+          {alias.rollback_version > 0 && (
             <ActionButton
               // An open dialog closes if the alias moves. Confirming it would roll back another version.
               key={alias.revision}
@@ -85,7 +85,7 @@ function ChampionItem({ model, alias }: { model: Model; alias: Alias }) {
               cli={(reason) => ["rollback", name, ...(reason ? [`--reason=${reason}`] : [])]}
               perform={(reason) => rpc("Models/RollbackModel", { name, reason })}
             >
-              The alias returns to the last release that differs, and is pinned. Version {alias.version} is marked as rolled back.
+              The alias returns to version {alias.rollback_version}, and is pinned. Version {alias.version} is marked as rolled back.
             </ActionButton>
           )}
         </div>

@@ -4,7 +4,7 @@ import "./sweep.css";
 
 import { useMemo, useState } from "preact/hooks";
 import { useRpc, type Sweep } from "../../api";
-import { Card, Loaded, MetricCharts, Notice, Page, StateBadge, Tabs, toneOf } from "../../components";
+import { Card, Loaded, Message, MetricCharts, Notice, Page, StateBadge, Tabs, toneOf } from "../../components";
 import { plural } from "../../format";
 import { links, runOf, useParam } from "../../router";
 import { CompareButton } from "../runs/Selection";
@@ -66,8 +66,8 @@ export function SweepScreen({ stage }: { stage: string }) {
       <Loaded query={query}>
         {(sweep) => (
           <>
-            {sweep.reason && <Notice tone={toneOf(sweep.state) === "bad" ? "bad" : "idle"}>{sweep.reason}</Notice>}
-            {sweep.warnings.map((warning) => <Notice key={warning}>{warning}</Notice>)}
+            {sweep.reason && <Notice tone={toneOf(sweep.state) === "bad" ? "bad" : "idle"}><Message text={sweep.reason} /></Notice>}
+            {sweep.warnings.map((warning) => <Notice key={warning}><Message text={warning} /></Notice>)}
             <Headlines sweep={sweep} />
             <Tabs tabs={TABS} current={tab} />
             {tab === "curves" ? <MetricCharts targets={[sweep.name]} live={sweep.state === "running"} /> : (
