@@ -124,7 +124,7 @@ async fn restart_of_the_first_revision_cannot_be_rolled_back() {
 async fn restarted_revision_has_the_run_and_the_commit_of_its_release() {
     // The fixture deploys without releases. Raising the state's version records them.
     let mut env = StateFixture::at_version(4);
-    let pipeline = "version: 3\nname: digits\nstages: { train: { run: x } }\n";
+    let pipeline = "version: 2\nname: digits\nstages: { train: { run: x } }\n";
     env.submit_with(pipeline, |run| run.git.commit = "c0ffee".into());
     env.model();
     let mut model = entity::Model::clone(env.state.models.values().next().expect("a model"));
