@@ -114,10 +114,10 @@ runyard_requests::grpc_service!(
             &self,
             request: Request<ListModelsRequest>,
         ) -> Result<Response<ListModelsResponse>, Status> {
-            authentication::request_principal(&self.ctx.replicated, &request)?;
+            let principal = authentication::request_principal(&self.ctx.replicated, &request)?;
             let project = names::parse_project(&request.get_ref().project)?;
             let view = self.ctx.replicated.linearizable_view().await.map_err(proposal_status)?;
-            let items = view::list_items(&view.state, &project);
+            let items = view::list_items(&view.state, &project, &principal.name);
             Ok(Response::new(ListModelsResponse { index: view.index, items }))
         }
 

@@ -51,13 +51,18 @@ pub(super) fn preview(
     })
 }
 
-/// Returns the version to which a rollback would take an alias, unless it would be refused.
-pub(super) fn alias_target(state: &State, model: &Model, name: &AliasName) -> Option<u64> {
+/// Returns the version to which a rollback by `caller` would take an alias, unless it would be refused.
+pub(super) fn alias_target(
+    state: &State,
+    model: &Model,
+    name: &AliasName,
+    caller: &str,
+) -> Option<u64> {
     let command = RollBackAlias {
         project: model.project.clone(),
         alias: ModelRef { name: model.name.clone(), at: ModelAt::Alias(name.clone()) },
         to: None,
-        principal: "preview".to_owned(),
+        principal: caller.to_owned(),
         reason: String::new(),
     };
     let after = applied(state, Command::RollBackAlias(command))?;

@@ -73,7 +73,7 @@ pub(crate) fn model(state: &State, model: &Model) -> v1::Model {
 }
 
 /// Converts a project's models. Versions are left out only if they do not all fit in a response.
-pub(super) fn list_items(state: &State, project: &ProjectName) -> Vec<v1::Model> {
+pub(super) fn list_items(state: &State, project: &ProjectName, caller: &str) -> Vec<v1::Model> {
     let models = || {
         let models = state.models.values().filter(|model| model.project == *project);
         models.filter(|model| !model.versions.is_empty())
@@ -96,7 +96,8 @@ pub(super) fn list_items(state: &State, project: &ProjectName) -> Vec<v1::Model>
         for (alias, name) in item.aliases.iter_mut().zip(model.aliases.keys()) {
             alias.live_undeployed = standing::is_live_undeployed(state, model, name);
             if alias.live_undeployed {
-                alias.rollback_version = alias_target(state, model, name).unwrap_or_default();
+                alias.rollback_version =
+                    alias_target(state, model, name, caller).unwrap_or_default();
             }
         }
         item
