@@ -10228,6 +10228,9 @@ pub struct Alias {
     /// a gate moves it and no deployment uses it, so its move is the release; only from `ListModels`
     #[prost(bool, tag = "1070")]
     pub live_undeployed: bool,
+    /// where the caller's rollback would take such an alias; 0 if it would be refused
+    #[prost(uint64, tag = "1090")]
+    pub rollback_version: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetAliasRequest {
@@ -10377,6 +10380,9 @@ pub struct GetDeploymentRequest {
     pub project: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
+    /// the revisions that get a `rollback`; the first 20 count
+    #[prost(uint32, repeated, tag = "1090")]
+    pub rollback_targets: ::prost::alloc::vec::Vec<u32>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Deployment {
@@ -10472,9 +10478,9 @@ pub struct Deployment {
     /// worst first; only `GetDeployment` adds those about other deployments
     #[prost(message, repeated, tag = "1073")]
     pub findings: ::prost::alloc::vec::Vec<Finding>,
-    /// the caller's rollback without a target would be accepted, given the role
-    #[prost(bool, tag = "1074")]
-    pub can_roll_back: bool,
+    /// of the caller's rollback without a target
+    #[prost(message, optional, tag = "1074")]
+    pub rollback: ::core::option::Option<RollbackPreview>,
     /// the serving revision's scores: its release's, or if no gate measured that, as in `ModelVersion`
     #[prost(message, repeated, tag = "1075")]
     pub metrics: ::prost::alloc::vec::Vec<ReleaseMetric>,
@@ -10722,6 +10728,9 @@ pub struct Revision {
     /// "failed" or "was rolled back", to follow its name; otherwise empty
     #[prost(string, tag = "930")]
     pub failure: ::prost::alloc::string::String,
+    /// of the caller's rollback to it; only for the request's `rollback_targets`
+    #[prost(message, optional, tag = "1090")]
+    pub rollback: ::core::option::Option<RollbackPreview>,
     /// the first revision with its release, if it starts that one again, as after a rollback; otherwise 0
     #[prost(uint32, tag = "1070")]
     pub restarts: u32,
@@ -10904,6 +10913,22 @@ pub struct RollbackRequest {
     pub to_revision: u32,
     #[prost(string, tag = "4")]
     pub reason: ::prost::alloc::string::String,
+}
+/// What a rollback would do now, given the role. Absent if it would be refused, or only start the current release again.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RollbackPreview {
+    /// the one whose release takes over
+    #[prost(uint32, tag = "1")]
+    pub revision: u32,
+    /// its replicas are started again, as a new revision
+    #[prost(bool, tag = "2")]
+    pub restarts: bool,
+    /// its model was rolled back, and a reason allows it again
+    #[prost(bool, tag = "3")]
+    pub needs_reason: bool,
+    /// the versions that become rolled back, as `NAME@VERSION`
+    #[prost(string, repeated, tag = "4")]
+    pub marked_models: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// In these requests, `name` is a deployment if there is one, or else MODEL or MODEL@ALIAS.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -200,6 +200,7 @@ export interface Alias {
   pending: boolean;
   owner: string;
   live_undeployed: boolean;
+  rollback_version: number;
 }
 
 export interface ApiKey {
@@ -695,7 +696,7 @@ export interface Deployment {
   stopped_release?: Finding;
   summary: string;
   findings: Finding[];
-  can_roll_back: boolean;
+  rollback?: RollbackPreview;
   metrics: ReleaseMetric[];
   unserved_alias?: Finding;
   live?: LiveReport;
@@ -1003,6 +1004,7 @@ export interface GetDatasetRequest {
 export interface GetDeploymentRequest {
   project: string;
   name: string;
+  rollback_targets: number[];
 }
 
 export interface GetGateRequest {
@@ -2226,6 +2228,7 @@ export interface Revision {
   tokens?: TokenStats;
   input_models: Record<string, string>;
   failure: string;
+  rollback?: RollbackPreview;
   restarts: number;
   feedback?: FeedbackDifference;
 }
@@ -2251,6 +2254,13 @@ export interface RollbackModelRequest {
   name: string;
   to_version: number;
   reason: string;
+}
+
+export interface RollbackPreview {
+  revision: number;
+  restarts: boolean;
+  needs_reason: boolean;
+  marked_models: string[];
 }
 
 export interface RollbackRequest {
