@@ -27,6 +27,8 @@ struct ColumnFacts {
     position: usize,
     /// The first cell that is neither missing, a number nor a boolean. It makes the column text.
     first_text: Option<String>,
+    /// Whether that cell comes before every number and boolean.
+    starts_with_text: bool,
     text_count: u64,
     scalar_count: u64,
 }
@@ -105,6 +107,7 @@ pub(crate) fn read(
     table.settings = &by_columns;
 
     table.check_columns()?;
+    table.refuse_row_of_units()?;
     notes.extend(table.facts.iter().filter_map(|(name, facts)| {
         let text = facts.first_text.as_ref().filter(|_| facts.scalar_count > facts.text_count)?;
         Some(format!("the column `{name}` is read as text, because it has {}", quote_cell(text)))
@@ -177,6 +180,7 @@ impl Table<'_> {
             facts.scalar_count += 1;
         } else {
             facts.text_count += 1;
+            facts.starts_with_text |= facts.scalar_count == 0;
             facts.first_text.get_or_insert_with(|| cell.text.clone());
         }
     }
@@ -192,6 +196,21 @@ impl Table<'_> {
                 .iter()
                 .any(|cell| cell.column == *column && canonical(&cell.text) == canonical(value))
         })
+    }
+
+    /// Such a row would be an example, and turn all numbers below it into text.
+    fn refuse_row_of_units(&self) -> Result<(), ExamplesError> {
+        let mut units = self.facts.iter().filter_map(|(name, it)| {
+            let is_unit = it.starts_with_text && it.text_count == 1 && it.scalar_count > 1;
+            let text = it.first_text.as_ref().filter(|_| is_unit)?;
+            Some(format!("{} in `{name}`", quote_cell(text)))
+        });
+        let (Some(one), Some(other)) = (units.next(), units.next()) else { return Ok(()) };
+        let from = &self.reader.examples.from;
+        Err(ExamplesError::new(
+            format!("`{from}` starts with {one} and {other}, where all later rows have numbers"),
+            "remove that row if it holds units; leave a missing value empty",
+        ))
     }
 
     fn check_columns(&self) -> Result<(), ExamplesError> {

@@ -51,6 +51,19 @@ fn closing_row_of_sums_is_refused_under_every_metric() {
 }
 
 #[test]
+fn row_of_units_is_refused_but_a_word_among_numbers_is_not() {
+    let project = |rows: &str| {
+        let data = format!("name,x,z\n{rows}");
+        Project::new(&[("t.csv", data.as_str())], "from: t.csv, id: [name, x], metric: mine")
+    };
+    let outcome = project(",kg,cm\na,1,2\nb,3,4\n").predict("1");
+    assert_refused(outcome, "starts with “kg” in `x` and “cm” in `z`");
+    for rows in ["c,?,5\na,1,2\nb,3,4\n", "a,1,2\nc,?,?\nb,3,4\n"] {
+        assert_eq!(project(rows).predict("1").expect(rows).column("id").len(), 3);
+    }
+}
+
+#[test]
 fn example_or_class_named_total_stays() {
     for rows in [
         "a,1,p\nb,2,q\nTotal,7,p\n",
