@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_pipeline::ModelAt;
 use runyard_proto::v1;
-use runyard_state::entity::{Deployment, Model, ModelVersion, Release};
+use runyard_state::entity::{Deployment, Model, ModelVersion, Release, ReleaseOutcome};
 use runyard_state::{ReleaseSubject, State};
 use runyard_types::AliasName;
 use runyard_types::states::{ReleaseState, VersionStatus};
@@ -50,9 +50,11 @@ impl<'a> Standing<'a> {
         mut releases: Vec<(ReleaseState, &'a Release)>,
     ) -> Self {
         // A release that was rolled back says little of a model that another release has served well.
-        releases.sort_by_key(|(state, _)| match state {
+        releases.sort_by_key(|(state, release)| match state {
             ReleaseState::Live => 0,
             ReleaseState::Replaced => 1,
+            // A rollback is starting it again.
+            ReleaseState::Pending if release.outcome == ReleaseOutcome::Released => 1,
             ReleaseState::RolledBack => 2,
             ReleaseState::Waiting
             | ReleaseState::Pending
@@ -159,7 +161,7 @@ pub(super) fn findings(state: &State, model: &Model) -> Vec<v1::Finding> {
 
 #[cfg(test)]
 mod tests {
-    use runyard_state::entity::{ReleaseMetric, ReleaseOutcome};
+    use runyard_state::entity::ReleaseMetric;
     use runyard_types::{Digest, ProjectName, TimestampMs};
 
     use super::*;
@@ -199,12 +201,13 @@ mod tests {
 
     #[test]
     fn version_has_the_state_and_the_score_of_its_live_release() {
-        use ReleaseState::{Live, Replaced, RolledBack};
+        use ReleaseState::{Live, Pending, Replaced, RolledBack};
         let [first, second, hotfix] = [Some(0.98), Some(1.0), None].map(release);
         for (releases, expected) in [
             (vec![(Live, &second), (Replaced, &first)], ("live", 1.0)),
             (vec![(RolledBack, &second), (Live, &first)], ("live", 0.98)),
             (vec![(Live, &hotfix), (Replaced, &second), (Replaced, &first)], ("live", 1.0)),
+            (vec![(RolledBack, &second), (Pending, &first)], ("pending", 0.98)),
             (vec![(Replaced, &first)], ("replaced", 0.98)),
             (vec![(RolledBack, &first)], ("rolled_back", 0.98)),
         ] {
