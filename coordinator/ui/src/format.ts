@@ -28,8 +28,8 @@ export function formatAge(passedMs: number): string {
   return passedMs < 1500 ? "just now" : `${formatDuration(passedMs).split(" ", 2).join(" ")} ago`;
 }
 
-export function formatTime(ms: number): string {
-  return new Date(ms).toLocaleString(undefined, { dateStyle: "medium", timeStyle: "medium" });
+export function formatTime(ms: number, hasSeconds = true): string {
+  return new Date(ms).toLocaleString(undefined, { dateStyle: "medium", timeStyle: hasSeconds ? "medium" : "short" });
 }
 
 /** Uses decimal units, with tenths. */

@@ -1,9 +1,9 @@
 import { formatTime } from "../format";
 
 function localizeTimes(text: string): string {
-  return text.replace(/\d{4}-\d\d-\d\d[T ]\d\d:\d\d(:[\d.]+)?Z/g, (time) => {
+  return text.replace(/\d{4}-\d\d-\d\d[T ]\d\d:\d\d(:[\d.]+)?Z/g, (time, seconds?: string) => {
     const ms = Date.parse(time.replace(" ", "T"));
-    return ms ? formatTime(ms) : time;
+    return ms ? formatTime(ms, seconds !== undefined) : time;
   });
 }
 

@@ -11,8 +11,8 @@ test("a message loses its backticks and keeps its line breaks", () => {
 });
 
 test("a message's times are local, except in code", () => {
-  const local = formatTime(Date.UTC(2026, 2, 1, 15, 4));
-  for (const time of ["2026-03-01 15:04Z", "2026-03-01T15:04:00Z", "2026-03-01T15:04:00.000Z"]) {
+  for (const [time, hasSeconds] of [["2026-03-01 15:04Z", false], ["2026-03-01T15:04:00Z", true], ["2026-03-01T15:04:00.000Z", true]] as const) {
+    const local = formatTime(Date.UTC(2026, 2, 1, 15, 4), hasSeconds);
     assert.equal(shown(`pinned at ${time}; \`--since ${time}\``), `pinned at ${local}; --since ${time}`);
   }
   assert.equal(shown("2026-13-01 15:04Z"), "2026-13-01 15:04Z");
