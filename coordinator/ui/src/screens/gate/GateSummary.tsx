@@ -26,6 +26,7 @@ export function GateSummary({ task, state = "" }: { task: string; state?: string
         return gate.verdict && (
           <section class="card gate-summary" aria-label={`Gate ${task}`}>
             <VerdictBanner gate={gate} record={record} isOver={isTaskOver(state)}>
+              <span class="muted">{task.slice(task.indexOf("/") + 1)}</span>
               <a class="button" href={links.gate(gate.task)}>Details</a>
             </VerdictBanner>
             {record && <CheckSummaries record={record} />}

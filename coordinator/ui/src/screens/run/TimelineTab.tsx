@@ -5,7 +5,7 @@ import { Card, EmptyState, Segmented, StateIcon, Stats, toneOf, useNow } from ".
 import { formatDuration, formatTime, plural } from "../../format";
 import { links, setParams, useParam } from "../../router";
 import { usePagedRows } from "./Pager";
-import { attemptNumber, isFinal, nodesOf, runTimes, taskName, taskState } from "./tasks";
+import { attemptNumber, isFinal, nodesOf, runTimes, shownKey, taskName, taskState } from "./tasks";
 import { axisTicks, buildTimeline, retryPause, totalMs, type TimelineRow, type TimelineSegment } from "./timeline";
 
 export function TimelineTab({ run }: { run: Run }) {
@@ -69,10 +69,13 @@ const LEGEND = [
 ];
 
 function TaskBars({ run, row: { task, segments }, fromMs, percent }: { run: Run; row: TimelineRow; fromMs: number; percent: (ms: number) => string }) {
+  const [stage, suffix] = shownKey(task).split(/(\[.*)/);
   return (
     <div class="timeline-row">
       <a class="timeline-label" href={links.run(run.name, { task: task.key })}>
-        <StateIcon state={taskState(task)} /> <span class="truncate" title={taskName(task)}>{taskName(task)}</span>
+        <StateIcon state={taskState(task)} />
+        <span class="timeline-name" title={taskName(task)}><span class="truncate">{stage}</span>{suffix}</span>
+        {task.label && <span class="truncate" title={task.label}>{task.label}</span>}
       </a>
       <div class="timeline-track">
         {segments.map((segment, index) => {
