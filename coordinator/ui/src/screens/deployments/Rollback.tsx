@@ -1,6 +1,6 @@
 import { rpc, type Deployment, type Revision } from "../../api";
 import { ActionButton } from "../../components";
-import { lastingMarks, revisionToUndo } from "./rollout";
+import { revisionToUndo } from "./rollout";
 
 function describe({ number, model, model_version, input_models, commit }: Revision): string {
   const models = [`${model}@${model_version}`, ...Object.values(input_models)].join(" + ");
@@ -16,8 +16,7 @@ export function RollbackButton({ deployment, to }: { deployment: Deployment; to?
   const target = deployment.revisions.find((it) => it.number === preview?.revision);
   if (!preview || !from || !target || target.number === leaving) return null;
 
-  const { restarts, needs_reason } = preview;
-  const marked = lastingMarks(preview.marked_models, target);
+  const { restarts, needs_reason, marked_models: marked } = preview;
   const takeover = restarts ? `The replicas of ${describe(target)} are started again, and take over when they are ready.` : `All traffic returns to ${describe(target)} at once.`;
   const effect = deployment.published ? `The publish command of ${describe(target)} runs again. It is live once that succeeds.` : takeover;
   return (

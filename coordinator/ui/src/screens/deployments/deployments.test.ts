@@ -5,7 +5,6 @@ import type { Rollout } from "../../api/types";
 import { lastDayCurves } from "./lastDay";
 import { bucketLabel, latencyBuckets, percentileBucket } from "./latency";
 import { successLabel } from "./outcomes";
-import { lastingMarks } from "./rollout";
 import { promoterRole } from "./rolloutSteps";
 import { trafficRates } from "./traffic";
 
@@ -47,9 +46,4 @@ test("a submitter may promote only when that approval is due", () => {
   const role = (approval: string, awaits_approval: boolean, paused_by = "") => promoterRole({ steps: [{ approval }], step: 1, awaits_approval, paused_by } as Rollout);
   assert.deepEqual([role("submitter", true), role("submitter", false), role("submitter", true, "ada")], ["submitter", "operator", "operator"]);
   assert.deepEqual([role("", false), role("admin", false)], ["operator", "admin"]);
-});
-
-test("a rollback does not announce a mark on the models that it restores", () => {
-  const target = { model: "churn", model_version: 1, input_models: { encoder: "words@4" } };
-  assert.deepEqual(lastingMarks(["churn@1", "churn@2", "words@4", "words@5"], target), ["churn@2", "words@5"]);
 });

@@ -11,12 +11,6 @@ export function revisionToUndo(deployment: Deployment): Revision | undefined {
   return deployment.revisions.find((it) => it.number === deployment.rollout?.revision) ?? servingRevision(deployment);
 }
 
-/** Leaves out the models of `target`, which count as rolled back only until its replicas are ready. */
-export function lastingMarks(marked: string[], { model, model_version, input_models }: Pick<Revision, "model" | "model_version" | "input_models">): string[] {
-  const restored = [`${model}@${model_version}`, ...Object.values(input_models)];
-  return marked.filter((it) => !restored.includes(it));
-}
-
 /** Returns the waiting release, except during a rollout: the same request would promote that rollout instead. */
 export function approvableRelease({ rollout, waiting_release }: Deployment): WaitingRelease | undefined {
   return rollout ? undefined : waiting_release;
