@@ -101,6 +101,24 @@ fn failed_run_and_rollback_name_the_region_that_keeps_the_release() {
 }
 
 #[test]
+fn version_that_one_region_skips_is_rolled_back_while_another_serves_it() {
+    let shop = start(REGIONS);
+    shop.deploy("one");
+    for version in ["2", "3"] {
+        shop.add_live_model(version);
+        let stages = REGIONS.replace("shop@1", &format!("shop@{version}"));
+        shop.write(&[("runyard.yaml", &format!("{HEADER}{stages}"))]);
+        shop.deploy("one");
+    }
+    shop.cli(&["rollback", "us"]).exits(0);
+    shop.cli(&["rollback", "shop", "--to", "1"]).exits(0);
+
+    let model = shop.cli(&["models", "get", "shop@2", "-o", "json"]).exits(0).json();
+    assert_eq!(model["versions"][0]["standing"], "rolled_back", "{model}");
+    shop.stop();
+}
+
+#[test]
 fn cancel_says_that_the_canarys_weights_need_an_approval() {
     let shop = start(
         "  serve:

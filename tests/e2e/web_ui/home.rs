@@ -76,5 +76,7 @@ fn champion_without_a_deployment_is_live_on_the_home_page() {
 
     assert_eq!(ui.perform("Roll back", None), "runyard rollback batch@champion");
     ui.wait_for_texts(LIVE_MODELS, &["batch@1"]);
+    ui.go("/models/batch");
+    ui.wait_for_texts("[aria-label=Versions] .state", &["rolled back", "live"]);
     ui.assert_harmless();
 }

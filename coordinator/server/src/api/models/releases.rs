@@ -55,15 +55,10 @@ pub(super) fn list(
     releases.sort_by_key(|release| release.created_at);
     let limit = if request.limit == 0 { ITEMS_DEFAULT } else { request.limit };
     let items = releases.iter().rev().take(limit as usize).map(|release| {
-        let only_deployment = if is_of_model(release) { None } else { deployment.as_ref() };
-        let mut status = state.release_status(release, only_deployment);
-        if only_deployment.is_none()
-            && let Some(detail) = describe_partial_rollback(state, release, &status)
-        {
-            // A rollback anywhere withdraws the release, as it does the version.
-            status.state = ReleaseState::RolledBack;
-            status.detail = detail;
-        }
+        let status = match deployment.as_ref().filter(|_| !is_of_model(release)) {
+            Some(name) => state.release_status(release, Some(name)),
+            None => overall_status(state, release),
+        };
         let decisions = describe_decisions(state, release, status.state);
         v1::Release { decisions, ..to_message(release, &status) }
     });
@@ -77,6 +72,15 @@ pub(super) fn list(
         items: items.collect(),
         total: releases.len() as u64,
     })
+}
+
+/// Returns the status of a release in all its deployments. A rollback in any of them withdraws it.
+pub(super) fn overall_status(state: &State, release: &Release) -> ReleaseStatus {
+    let mut status = state.release_status(release, None);
+    if let Some(detail) = describe_partial_rollback(state, release, &status) {
+        (status.state, status.detail) = (ReleaseState::RolledBack, detail);
+    }
+    status
 }
 
 /// Says where a live release was rolled back, and where it still serves.

@@ -10,7 +10,7 @@ use runyard_types::AliasName;
 use runyard_types::states::{ReleaseState, VersionStatus};
 
 use super::deployment_findings::{WARN, finding, still_serving};
-use super::releases::metric_message;
+use super::releases::{metric_message, overall_status};
 
 /// A model's releases by version, each list newest first.
 pub(super) struct VersionReleases<'a> {
@@ -38,7 +38,7 @@ impl<'a> VersionReleases<'a> {
 
     pub(super) fn standing(&self, version: u64, status: VersionStatus) -> Standing<'a> {
         let releases = self.by_version.get(&version).into_iter().flatten().copied();
-        let releases = releases.map(|it| (self.state.release_status(it, None).state, it));
+        let releases = releases.map(|it| (overall_status(self.state, it).state, it));
         Standing::from_releases(status, releases.collect())
     }
 }
@@ -65,8 +65,17 @@ impl<'a> Standing<'a> {
         });
 
         // The recorded status stays `served` after a replacement, and even if only staging served it.
+        // It stays `registered` if the release is only the move of an alias.
         let label = match (status, releases.first()) {
-            (VersionStatus::Served, Some((state, _))) => state.as_str(),
+            (VersionStatus::Served, Some((state, _)))
+            | (
+                VersionStatus::Registered,
+                Some((
+                    state
+                    @ (ReleaseState::Live | ReleaseState::Replaced | ReleaseState::RolledBack),
+                    _,
+                )),
+            ) => state.as_str(),
             _ => status.as_str(),
         };
         // A hotfix or a person's move of an alias is a release without scores.
@@ -75,14 +84,11 @@ impl<'a> Standing<'a> {
     }
 }
 
-/// Returns the recorded status of `version`, unless a rollback has skipped it since it served.
+/// Returns the recorded status of `version`, unless a rollback has withdrawn its releases.
 pub(crate) fn status(state: &State, model: &Model, version: &ModelVersion) -> VersionStatus {
-    if version.status != VersionStatus::Served {
-        return version.status;
-    }
     let releases = (state.releases_of(&model.project, &model.name))
         .filter(|it| it.version == Some(version.number))
-        .map(|it| (state.release_status(it, None).state, it));
+        .map(|it| (overall_status(state, it).state, it));
     let label = Standing::from_releases(version.status, releases.collect()).label;
     let is_rolled_back = label == ReleaseState::RolledBack.as_str();
     if is_rolled_back { VersionStatus::RolledBack } else { version.status }
@@ -197,6 +203,16 @@ mod tests {
             continues: None,
             experiment: None,
         }
+    }
+
+    #[test]
+    fn version_without_a_deployment_has_the_state_of_a_release_that_took_place() {
+        let release = release(None);
+        let label = |state| {
+            Standing::from_releases(VersionStatus::Registered, vec![(state, &release)]).label
+        };
+        let states = [ReleaseState::Live, ReleaseState::RolledBack, ReleaseState::Rejected];
+        assert_eq!(states.map(label), ["live", "rolled_back", "registered"]);
     }
 
     #[test]

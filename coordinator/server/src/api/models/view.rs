@@ -12,6 +12,7 @@ use runyard_types::FrozenText;
 use runyard_types::ProjectName;
 use runyard_types::states::{GateStatus, ReleaseState};
 
+use super::releases::overall_status;
 use super::rollback_preview::alias_target;
 use super::{gate_override, standing};
 use crate::api::version_pages::PAGE_BYTES;
@@ -264,9 +265,7 @@ fn describe_undone_release(state: &State, task: &Task) -> Option<String> {
             && release.gate.as_ref().is_some_and(|(gate, _)| gate == stage)
     })?;
 
-    let only_deployment = None;
-    let ReleaseStatus { state: outcome, detail, .. } =
-        state.release_status(release, only_deployment);
+    let ReleaseStatus { state: outcome, detail, .. } = overall_status(state, release);
     let outcome = match outcome {
         ReleaseState::RolledBack => "rolled back",
         ReleaseState::Rejected | ReleaseState::Superseded | ReleaseState::Stopped => {
