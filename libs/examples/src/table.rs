@@ -27,8 +27,8 @@ struct ColumnFacts {
     position: usize,
     /// The first cell that is neither missing, a number nor a boolean. It makes the column text.
     first_text: Option<String>,
-    /// Whether that cell comes before every number and boolean.
-    starts_with_text: bool,
+    /// Whether the first row has text there that is no number in another form, as `1,200` is.
+    may_start_with_unit: bool,
     text_count: u64,
     scalar_count: u64,
 }
@@ -171,6 +171,7 @@ pub fn column_list(names: &[&str]) -> String {
 
 impl Table<'_> {
     fn observe(&mut self, cell: &RawCell) {
+        let is_first_row = !self.facts.contains_key(&cell.column);
         let new = ColumnFacts { position: self.facts.len(), ..ColumnFacts::default() };
         let facts = self.facts.entry(cell.column.clone()).or_insert(new);
         if !cell.is_untyped() || is_missing(&cell.text) {
@@ -180,7 +181,8 @@ impl Table<'_> {
             facts.scalar_count += 1;
         } else {
             facts.text_count += 1;
-            facts.starts_with_text |= facts.scalar_count == 0;
+            facts.may_start_with_unit |=
+                is_first_row && !cell.text.trim().starts_with(char::is_numeric);
             facts.first_text.get_or_insert_with(|| cell.text.clone());
         }
     }
@@ -201,7 +203,7 @@ impl Table<'_> {
     /// Such a row would be an example, and turn all numbers below it into text.
     fn refuse_row_of_units(&self) -> Result<(), ExamplesError> {
         let mut units = self.facts.iter().filter_map(|(name, it)| {
-            let is_unit = it.starts_with_text && it.text_count == 1 && it.scalar_count > 1;
+            let is_unit = it.may_start_with_unit && it.text_count == 1 && it.scalar_count > 1;
             let text = it.first_text.as_ref().filter(|_| is_unit)?;
             Some(format!("{} in `{name}`", quote_cell(text)))
         });
@@ -209,7 +211,7 @@ impl Table<'_> {
         let from = &self.reader.examples.from;
         Err(ExamplesError::new(
             format!("`{from}` starts with {one} and {other}, where all later rows have numbers"),
-            "remove that row if it holds units; leave a missing value empty",
+            "remove that row if it holds units; if it is an example, move it below another row",
         ))
     }
 

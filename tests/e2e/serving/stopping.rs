@@ -115,6 +115,12 @@ fn version_that_one_region_skips_is_rolled_back_while_another_serves_it() {
 
     let model = shop.cli(&["models", "get", "shop@2", "-o", "json"]).exits(0).json();
     assert_eq!(model["versions"][0]["standing"], "rolled_back", "{model}");
+
+    // An alias that nothing follows makes no version live.
+    shop.add_live_model("4");
+    shop.cli(&["models", "alias", "shop@baseline", "4"]).exits(0);
+    let model = shop.cli(&["models", "get", "shop@4", "-o", "json"]).exits(0).json();
+    assert_eq!(model["versions"][0]["standing"], "registered", "{model}");
     shop.stop();
 }
 

@@ -58,8 +58,14 @@ fn row_of_units_is_refused_but_a_word_among_numbers_is_not() {
     };
     let outcome = project(",kg,cm\na,1,2\nb,3,4\n").predict("1");
     assert_refused(outcome, "starts with “kg” in `x` and “cm” in `z`");
-    for rows in ["c,?,5\na,1,2\nb,3,4\n", "a,1,2\nc,?,?\nb,3,4\n"] {
-        assert_eq!(project(rows).predict("1").expect(rows).column("id").len(), 3);
+    for rows in [
+        "c,?,5\na,1,2\nb,3,4\n",
+        "a,1,2\nc,?,?\nb,3,4\n",
+        "c,007,1/2\na,1,2\nb,3,4\n",
+        "d,,\nc,?,?\na,1,2\nb,3,4\n",
+    ] {
+        let ids = project(rows).predict("1").expect(rows).column("id");
+        assert_eq!(ids.len(), rows.lines().count());
     }
 }
 

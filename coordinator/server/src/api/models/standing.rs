@@ -28,7 +28,7 @@ pub(super) struct Standing<'a> {
 impl<'a> VersionReleases<'a> {
     pub(super) fn of(state: &'a State, model: &Model) -> Self {
         let mut by_version: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for release in state.releases_of(&model.project, &model.name) {
+        for release in counted_releases(state, model) {
             if let Some(version) = release.version {
                 by_version.entry(version).or_default().push(release);
             }
@@ -84,9 +84,18 @@ impl<'a> Standing<'a> {
     }
 }
 
+/// Leaves out the moves of aliases that no gate and no deployment uses, such as `@baseline`.
+fn counted_releases<'a>(state: &'a State, model: &Model) -> impl Iterator<Item = &'a Release> {
+    state.releases_of(&model.project, &model.name).filter(|it| {
+        let is_protected = matches!(&it.model.at, ModelAt::Alias(name)
+            if model.aliases.get(name).is_some_and(|alias| alias.protected));
+        is_protected || it.gate.is_some() || !it.deployments.is_empty()
+    })
+}
+
 /// Returns the recorded status of `version`, unless a rollback has withdrawn its releases.
 pub(crate) fn status(state: &State, model: &Model, version: &ModelVersion) -> VersionStatus {
-    let releases = (state.releases_of(&model.project, &model.name))
+    let releases = counted_releases(state, model)
         .filter(|it| it.version == Some(version.number))
         .map(|it| (overall_status(state, it).state, it));
     let label = Standing::from_releases(version.status, releases.collect()).label;
