@@ -58,13 +58,15 @@ fn row_of_units_is_refused_but_a_word_among_numbers_is_not() {
     };
     let outcome = project(",kg,cm\na,1,2\nb,3,4\n").predict("1");
     assert_refused(outcome, "starts with “kg” in `x` and “cm” in `z`");
+
+    let script = "def predict(e): return 1\ndef score(e, a): return 1";
     for rows in [
         "c,?,5\na,1,2\nb,3,4\n",
         "a,1,2\nc,?,?\nb,3,4\n",
         "c,007,1/2\na,1,2\nb,3,4\n",
         "d,,\nc,?,?\na,1,2\nb,3,4\n",
     ] {
-        let ids = project(rows).predict("1").expect(rows).column("id");
+        let ids = project(rows).run(script).expect(rows).column("id");
         assert_eq!(ids.len(), rows.lines().count());
     }
 }
