@@ -10117,7 +10117,7 @@ pub struct ModelVersion {
     pub siblings: ::prost::alloc::vec::Vec<SiblingModel>,
     /// The next three are only from `GetModel`, and in lists for the latest version and those with an alias.
     ///
-    /// the status to show: `status`, or if that is served, the `state` of the release that counts
+    /// the status to show: the `state` of the release that counts, or else `status`
     #[prost(string, tag = "1070")]
     pub standing: ::prost::alloc::string::String,
     /// of that release: the live one, else the last that was replaced
